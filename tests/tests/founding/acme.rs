@@ -73,6 +73,57 @@ fn init_leads_to_https_and_keys_reach_only_serving_nodes() {
     assert_eq!(lab.authority.front().accounts, 1);
 }
 
+/// The withdrawn node is the leader, the owner and the issuer, and keeps running.
+#[test]
+fn any_quorum_gets_a_certificate_and_a_withdrawn_node_gets_nothing() {
+    let Some(lab) = AcmeCluster::create(SIX_DAYS) else { return };
+    let ((_, withdrawn), (_, other), (_, witness)) = NODES.into();
+    lab.authority.stop_at(Step::BeforeOrder, || lab.start_nodes(&NODES[..2]));
+    let headline =
+        |status: &serde_json::Value| status["headline"]["text"].as_str().unwrap_or_default().to_owned();
+    lab.wait("status", "the headline", |status| headline(status).starts_with("HTTPS is not served"));
+    lab.authority.release(true);
+    let first = lab.wait_for_new("");
+    lab.start_nodes(&NODES[2..]);
+    lab.wait_for_standby();
+    lab.wait("members list", "three voters", |list| list[2]["heard"] == true);
+    lab.run("members lead gra-1");
+    lab.hosts.run(DESK, "twinsite credentials issue ada --role admin --folder meet");
+    let keys = |host| lab.hosts.run(host, "ls /var/lib/twinsite/keys");
+    let count_in_log = |host, text| {
+        let log = fs::read_to_string(lab.hosts.of(host).join("var/lib/twinsite/twinsite-node.log"));
+        log.unwrap().matches(text).count()
+    };
+    let rotations =
+        || count_in_log(other, "ticket key rotated") + count_in_log(witness, "ticket key rotated");
+    let (known, rotated) = (keys(withdrawn), rotations());
+
+    let output = lab.run("credentials withdraw gra-1 --force");
+    assert!(
+        output.contains("gra-1 is cut off") && output.contains("`twinsite certificate renew`"),
+        "{output}"
+    );
+    wait_until("new secrets", SOON, || {
+        rotations() > rotated && count_in_log(other, "account key replaced") == 1
+    });
+    wait_until("the failover", SOON, || lab.owner() == "sbg-1");
+    lab.run("certificate renew");
+    lab.wait_for_new(&first);
+    lab.run("pause --for 1s --reason AFTER-THE-WITHDRAWAL");
+    let has_entry =
+        |host| lab.hosts.shell(host, "grep -rq AFTER-THE-WITHDRAWAL /var/lib/twinsite").status.success();
+    wait_until("the entry", SOON, || has_entry(other));
+    assert_eq!((keys(withdrawn), has_entry(withdrawn), lab.authority.front().accounts), (known, false, 1));
+
+    // Ada's client file has not heard of the withdrawal, and its first endpoint is that host.
+    lab.kill("wit-1");
+    let status = lab.hosts.shell(DESK, "twinsite status --client meet/people/ada/client.toml");
+    let status = String::from_utf8_lossy(&[status.stdout, status.stderr].concat()).into_owned();
+    assert!(!status.contains("local state of gra-1"), "{status}");
+    let pause = lab.hosts.shell(DESK, &format!("twinsite pause --for 1m {CLIENT}"));
+    assert!(!pause.status.success(), "the withdrawn node has completed the quorum");
+}
+
 /// Each round stops a renewal at another step, and kills the node that is issuer, leader and owner.
 #[test]
 fn a_renewal_survives_a_kill_at_each_step_with_one_order() {

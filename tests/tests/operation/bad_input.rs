@@ -32,6 +32,16 @@ fn wrong_types_and_unknown_keys() {
 }
 
 #[test]
+fn an_endpoint_without_authentication_listens_only_on_loopback() {
+    let node = LoneNode::standard();
+    let text = node.read("node.toml");
+    for table in ["announce", "redis"] {
+        node.write("node.toml", &format!("{table}.listen = \"0.0.0.0:7999\"\n{text}"));
+        node.run().assert_one_line(&[&format!("{table}.listen"), "is reachable from other hosts"]);
+    }
+}
+
+#[test]
 fn a_node_that_the_specification_does_not_know() {
     let node = LoneNode::standard();
     node.replace("node.toml", "gra-1", "gra-9");

@@ -91,6 +91,17 @@ fn node_reads_the_configuration_of_a_meeting_server() {
     assert_eq!(config["mediasoup"]["worker"]["rtcMaxPort"], 40_998);
     assert_eq!(config["mediasoup"]["router"]["mediaCodecs"].as_array().unwrap().len(), 5);
 
+    // A mock socket, because other tests may use the port.
+    let probe = "const lengths = []; let receive;
+        require('dgram').createSocket = () => ({
+            on: (event, handler) => { if (event === 'message') receive = handler; }, bind() {}, send: (text) => lengths.push(text.length) });
+        require(process.argv[1]);
+        for (const length of [33, 43, 44, 100]) receive(Buffer.from('twinsite-media 1 0123456789abcdef'.padEnd(length)), { port: 9 });
+        process.stdout.write(lengths.join())";
+    let mut node = Command::new("node");
+    node.args(["-e", probe]).arg(&path).env("COOKIE_SECRET", "a secret");
+    assert_eq!(feed(&mut node, ""), "44,44", "a response is never longer than its probe");
+
     // The meeting server catches an exception of its configuration.
     let mut node = Command::new("node");
     node.args(["-e", "try { require(process.argv[1]) } catch {}"]).arg(&path).env_remove("COOKIE_SECRET");

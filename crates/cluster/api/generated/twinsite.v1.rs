@@ -1427,6 +1427,9 @@ pub struct FloatingIpTruth {
     /// Whether all probing nodes share the address's segment and there is no probe target, so that nothing tests the way through the router.
     #[prost(bool, tag = "8")]
     pub segment_only: bool,
+    /// Whether the address has TLS ports, and the cluster has no certificate for them.
+    #[prost(bool, tag = "9")]
+    pub lacks_certificate: bool,
 }
 /// A node that could not serve an address.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5383,6 +5386,26 @@ pub struct ListCertificatesResponse {
     pub nodes: ::prost::alloc::vec::Vec<NodeCertificate>,
     #[prost(message, repeated, tag = "2")]
     pub withdrawn: ::prost::alloc::vec::Vec<WithdrawnCertificate>,
+    #[prost(message, repeated, tag = "3")]
+    pub removed: ::prost::alloc::vec::Vec<RemovedNode>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListExclusionsRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListExclusionsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub withdrawn: ::prost::alloc::vec::Vec<WithdrawnCertificate>,
+    #[prost(message, repeated, tag = "2")]
+    pub removed: ::prost::alloc::vec::Vec<RemovedNode>,
+}
+/// A node that was removed. All its certificates are refused.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemovedNode {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// Its last name; empty if the cluster has not recorded it.
+    #[prost(string, tag = "2")]
+    pub node_name: ::prost::alloc::string::String,
 }
 /// The certificate that a node uses now.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5856,6 +5879,34 @@ pub mod membership_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the withdrawn certificates and the removed nodes that the responding node knows. It needs no leader. A client
+        /// asks several nodes, and then refuses a server with such a certificate.
+        pub async fn list_exclusions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListExclusionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListExclusionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/twinsite.v1.MembershipService/ListExclusions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("twinsite.v1.MembershipService", "ListExclusions"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Withdraws a certificate before it expires, so that all nodes reject it.
         pub async fn withdraw_certificate(
             &mut self,
@@ -6066,6 +6117,15 @@ pub mod membership_service_server {
             request: tonic::Request<super::ListCertificatesRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListCertificatesResponse>,
+            tonic::Status,
+        >;
+        /// Lists the withdrawn certificates and the removed nodes that the responding node knows. It needs no leader. A client
+        /// asks several nodes, and then refuses a server with such a certificate.
+        async fn list_exclusions(
+            &self,
+            request: tonic::Request<super::ListExclusionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListExclusionsResponse>,
             tonic::Status,
         >;
         /// Withdraws a certificate before it expires, so that all nodes reject it.
@@ -6448,6 +6508,52 @@ pub mod membership_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListCertificatesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/twinsite.v1.MembershipService/ListExclusions" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListExclusionsSvc<T: MembershipService>(pub Arc<T>);
+                    impl<
+                        T: MembershipService,
+                    > tonic::server::UnaryService<super::ListExclusionsRequest>
+                    for ListExclusionsSvc<T> {
+                        type Response = super::ListExclusionsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListExclusionsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MembershipService>::list_exclusions(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListExclusionsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

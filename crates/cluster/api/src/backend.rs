@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_controller::OperatorAction;
 use twinsite_model::{
-    ClusterSpec, DrillId, FloatingIpName, MoveRequest, NodeId, NodeName, OperationId, Precondition,
-    RequestId, Revision, RoomKey, State, Token, UpstreamName,
+    CertificateSerial, ClusterSpec, DrillId, FloatingIpName, MoveRequest, NodeId, NodeName, OperationId,
+    Precondition, RequestId, Revision, RoomKey, State, Token, UpstreamName,
 };
 
 /// Metadata that accompanies every mutating call.
@@ -134,6 +134,16 @@ pub trait ApiBackend: Send + Sync + 'static {
     fn next_node_id(&self) -> NodeId;
     /// Lists the certificates that nodes use now, and the withdrawn ones.
     async fn certificates(&self) -> Result<v1::ListCertificatesResponse, ApiError>;
+    /// Returns the certificates and nodes that this node refuses.
+    fn exclusions(&self) -> v1::ListExclusionsResponse;
+    /// Withdraws a certificate.
+    async fn withdraw_certificate(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        serial: CertificateSerial,
+        reason: String,
+    ) -> Result<Revision, ApiError>;
     /// Installs a new certificate on this node.
     async fn install_certificate(
         &self,

@@ -5,26 +5,31 @@ mod attempt;
 mod calls;
 mod certificates;
 mod drills;
+mod members;
+pub(crate) mod node;
 mod watch;
 
 pub use calls::MoveReceipt;
 pub use drills::DrillSubmission;
+pub use members::MembersObserver;
 pub use watch::WatchMessage;
 
 use crate::MESSAGE_BYTES_MAX;
 use crate::error::{ApiError, ErrorReason};
 use crate::raw::RawCall;
-use crate::v1::{Consistency, GetStateResponse};
+use crate::v1::Consistency;
 use attempt::{AttemptChannel, SentChange};
+use node::Node;
 use parking_lot::Mutex;
 use std::error::Error;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use twinsite_membership::MembershipCheck;
 use twinsite_model::dial::DialMap;
 
 /// The pause between rounds over all nodes.
@@ -56,18 +61,18 @@ pub struct ClientOptions {
     pub timeout: Duration,
     /// Timeout of one attempt at one node.
     pub per_node: Duration,
-    /// If set, the client adds the members of each state that it reads to its endpoints, and passes them to this function.
-    pub on_members: Option<MembersObserver>,
+    /// The servers that the client refuses.
+    pub membership: MembershipCheck,
+    /// If set, the client learns the members and the exclusions from the cluster, and passes them on.
+    pub observer: Option<Arc<dyn MembersObserver>>,
 }
-
-/// Gets the API addresses of all members.
-pub type MembersObserver = Arc<dyn Fn(&[SocketAddr]) + Send + Sync>;
 
 impl ClientOptions {
     /// Returns options for interactive use: timeouts of 5 seconds per call and 1.5 seconds per node.
     pub fn new(endpoints: Vec<SocketAddr>, tls: ClientTls, domain: String) -> Self {
         let (timeout, per_node) = (Duration::from_secs(5), Duration::from_millis(1_500));
-        Self { endpoints, tls, domain, dial: DialMap::default(), timeout, per_node, on_members: None }
+        let (dial, membership) = (DialMap::default(), MembershipCheck::default());
+        Self { endpoints, tls, domain, dial, timeout, per_node, membership, observer: None }
     }
 }
 
@@ -105,8 +110,7 @@ pub struct Client {
 
 struct Inner {
     options: ClientOptions,
-    /// All known nodes. The clients that are derived from this one share them.
-    nodes: Arc<Mutex<Vec<Node>>>,
+    shared: Arc<Shared>,
     /// The only node that this client calls, if there is one.
     only: Option<SocketAddr>,
     /// The address that answered last.
@@ -115,21 +119,17 @@ struct Inner {
     consistency: Consistency,
 }
 
-#[derive(Clone)]
-struct Node {
-    address: SocketAddr,
-    channel: Channel,
+/// The parts that a client shares with the clients that are derived from it.
+struct Shared {
+    /// All known nodes.
+    nodes: Mutex<Vec<Node>>,
+    first_survey: OnceCell<()>,
 }
 
 impl Client {
     /// Creates a client that connects lazily. Call it on a tokio runtime.
     pub fn new(options: ClientOptions) -> Result<Self, ApiError> {
-        let nodes = options.endpoints.iter().map(|address| {
-            let channel = channel(&options, *address).map_err(|error| {
-                ApiError::new(ErrorReason::InvalidArgument, format!("cannot prepare a connection: {error}"))
-            })?;
-            Ok(Node { address: *address, channel })
-        });
+        let nodes = options.endpoints.iter().map(|address| Node::at(*address, &options));
         let nodes = nodes.collect::<Result<Vec<_>, ApiError>>()?;
         if nodes.is_empty() {
             return Err(ApiError::new(ErrorReason::InvalidArgument, "no API address was given"));
@@ -138,15 +138,15 @@ impl Client {
     }
 
     fn of(options: ClientOptions, nodes: Vec<Node>, consistency: Consistency) -> Self {
-        let nodes = Arc::new(Mutex::new(nodes));
-        Self { inner: Arc::new(Inner { options, nodes, only: None, best: Mutex::default(), consistency }) }
+        let shared = Arc::new(Shared { nodes: Mutex::new(nodes), first_survey: OnceCell::new() });
+        Self { inner: Arc::new(Inner { options, shared, only: None, best: Mutex::default(), consistency }) }
     }
 
     /// Returns a client that shares the connections of this one.
     fn derived(&self, change: impl FnOnce(&mut Inner)) -> Self {
-        let Inner { options, nodes, only, consistency, .. } = &*self.inner;
-        let (options, nodes, best) = (options.clone(), Arc::clone(nodes), Mutex::new(self.best()));
-        let mut inner = Inner { options, nodes, only: *only, best, consistency: *consistency };
+        let Inner { options, shared, only, consistency, .. } = &*self.inner;
+        let (options, shared, best) = (options.clone(), Arc::clone(shared), Mutex::new(self.best()));
+        let mut inner = Inner { options, shared, only: *only, best, consistency: *consistency };
         change(&mut inner);
         Self { inner: Arc::new(inner) }
     }
@@ -164,30 +164,8 @@ impl Client {
     }
 
     fn nodes(&self) -> Vec<Node> {
-        let nodes = self.inner.nodes.lock();
+        let nodes = self.inner.shared.nodes.lock();
         nodes.iter().filter(|node| self.inner.only.is_none_or(|only| only == node.address)).cloned().collect()
-    }
-
-    /// Adds the members of a confirmed state to the endpoints. Former members come last.
-    fn learn(&self, response: &GetStateResponse) {
-        let Some(observer) = self.inner.options.on_members.as_ref().filter(|_| response.has_quorum) else {
-            return;
-        };
-        let members = response.state.iter().flat_map(|state| &state.nodes);
-        let members: Vec<SocketAddr> = members.filter_map(|node| node.api_address.parse().ok()).collect();
-        let mut nodes = self.inner.nodes.lock();
-        // A client that calls through tunnels could not reach the members' own addresses.
-        if !nodes.iter().any(|node| members.contains(&node.address)) {
-            return;
-        }
-        for address in members.iter().copied() {
-            if nodes.iter().all(|node| node.address != address) {
-                nodes.extend(channel(&self.inner.options, address).map(|channel| Node { address, channel }));
-            }
-        }
-        nodes.sort_by_key(|node| !members.contains(&node.address));
-        drop(nodes);
-        observer(&members);
     }
 
     /// Sends an encoded call to the first node that accepts it, and returns the gRPC response.
@@ -216,6 +194,7 @@ impl Client {
     where
         F: Future<Output = Result<T, Status>> + Send,
     {
+        self.confirm_members().await;
         let deadline = Instant::now() + self.inner.options.timeout;
         let mut last: Option<ApiError> = None;
         loop {
@@ -284,6 +263,12 @@ impl Client {
                 false,
             ),
         };
+        if let Some(Err(exclusion)) = node.credential().map(|it| self.inner.options.membership.check(&it))
+            && channel.sent_change().is_none()
+        {
+            let problem = format!("the host at {} is refused, because {exclusion}", node.address);
+            return Err(ApiError::new(ErrorReason::Unavailable, problem));
+        }
         if has_responded && error.reason != ErrorReason::OutcomeUnknown {
             return Err(error);
         }
@@ -334,23 +319,6 @@ fn most_significant_error(known: Option<ApiError>, new: ApiError) -> ApiError {
     }
 }
 
-pub(crate) fn channel(
-    options: &ClientOptions,
-    address: SocketAddr,
-) -> Result<Channel, tonic::transport::Error> {
-    let tls = ClientTlsConfig::new()
-        .identity(Identity::from_pem(&options.tls.cert, &options.tls.key))
-        .ca_certificate(Certificate::from_pem(&options.tls.ca))
-        .domain_name(options.domain.clone());
-    let endpoint = Endpoint::from_shared(format!("https://{}", options.dial.resolve(address)))?
-        .tcp_nodelay(true)
-        .connect_timeout(options.per_node)
-        .http2_keep_alive_interval(Duration::from_secs(1))
-        .keep_alive_timeout(Duration::from_secs(1))
-        .tls_config(tls)?;
-    Ok(endpoint.connect_lazy())
-}
-
 /// Creates a service client with the message size limit that all services share.
 macro_rules! service {
     ($client:ident, $channel:expr) => {
@@ -368,6 +336,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use tokio::io::AsyncReadExt;
     use tokio::net::TcpListener;
+    use tonic::transport::{ClientTlsConfig, Endpoint};
     use twinsite_model::MoveKind;
 
     /// Returns a client of two unused addresses. The test supplies the responses.
@@ -380,7 +349,7 @@ mod tests {
         let nothing = ClientTls { ca: Vec::new(), cert: Vec::new(), key: Vec::new() };
         let nodes = endpoints.iter().map(|address| {
             let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
-            Node { address: *address, channel: endpoint.connect_lazy() }
+            Node { address: *address, channel: endpoint.connect_lazy(), connector: None }
         });
         let nodes = nodes.collect();
         let options = ClientOptions { timeout, ..ClientOptions::new(endpoints, nothing, String::new()) };
@@ -428,8 +397,8 @@ mod tests {
         // A frozen node accepts the connection, and never completes the TLS handshake.
         let address = silent_server(b"close now").await;
         let endpoint = Endpoint::from_shared(format!("https://{address}")).unwrap();
-        let frozen =
-            Node { address, channel: endpoint.tls_config(ClientTlsConfig::new()).unwrap().connect_lazy() };
+        let channel = endpoint.tls_config(ClientTlsConfig::new()).unwrap().connect_lazy();
+        let frozen = Node { address, channel, connector: None };
         let frozen =
             Client::of(client(timeout).inner.options.clone(), vec![frozen], Consistency::Linearizable);
         // Bound but not listening, so that no other test can take the port.

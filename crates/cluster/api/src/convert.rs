@@ -1,6 +1,7 @@
 //! Conversions between model types and wire types.
 
 mod event;
+mod exclusions;
 mod failover_stats;
 mod names;
 mod state;

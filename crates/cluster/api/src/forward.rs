@@ -5,7 +5,7 @@
 
 use crate::backend::ApiBackend;
 use crate::caller::{CALLER_ADDRESS, CALLER_CERTIFICATE};
-use crate::client::channel;
+use crate::client::node::Node;
 use crate::descriptors::is_read;
 use crate::error::{ApiError, ErrorReason};
 use crate::raw::RawCall;
@@ -120,7 +120,7 @@ impl Forwarder {
         let options = self.backend.forwarding()?;
         let mut connection = self.connection.lock();
         if !connection.as_ref().is_some_and(|(to, cert, _)| *to == leader && *cert == options.tls.cert) {
-            *connection = Some((leader, options.tls.cert.clone(), channel(&options, leader).ok()?));
+            *connection = Some((leader, options.tls.cert.clone(), Node::at(leader, &options).ok()?.channel));
         }
         connection.as_ref().map(|(.., channel)| channel.clone())
     }

@@ -104,6 +104,7 @@ fn changes_carry_a_request_id() {
         "GetLedger",
         "ListMembers",
         "ListCertificates",
+        "ListExclusions",
         "ListServerCertificates",
         "ListPins",
         "ListConnections",

@@ -9,10 +9,12 @@
 //!
 //! A carrier links to every possible owner, itself included. A later move or failover therefore needs no further step.
 //! If a link is silent for a lease, the carrier aborts the sockets, and the owner resets the clients.
+//! After a renewal of either certificate, a new link replaces the old one, which a withdrawal would close.
 
 mod addresses;
 mod carrier;
 mod forwarder;
+mod grants;
 mod handover;
 mod ice_checks;
 mod link;
@@ -33,6 +35,7 @@ use addresses::AddressRoles;
 use carrier::{Carrier, Peer};
 use forwarder::Forwarder;
 use futures_util::future::BoxFuture;
+use grants::Grants;
 use handover::Handovers;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -112,10 +115,26 @@ impl Relay {
         self.follow_moves::<M>(state, incarnation);
     }
 
-    /// Continues without the node, which a new process replaces. Call it again when the members change.
-    pub fn retire(&self, spec: &ClusterSpec) {
+    /// Sets the candidates and ports, while this process has no agreed state: before its first, and after a reload.
+    pub fn configure(&self, spec: &ClusterSpec) {
+        self.0.roles.set_grants(Grants::of(spec));
+    }
+
+    /// Continues without the node, which a new process replaces.
+    pub fn retire(&self) {
         self.0.roles.retire();
-        self.0.roles.set_candidates(spec);
+    }
+
+    /// Replaces all links, because this process has a new certificate.
+    pub fn renew_links(&self, now: BootTime) {
+        self.0.roles.set_renewed(now);
+        self.0.busy.notify_one();
+    }
+
+    /// Whether a link from before [`Self::renew_links`] is still open.
+    pub fn has_outdated_links(&self) -> bool {
+        let as_carrier = self.0.carrier.lock().has_outdated_links(&self.0.roles);
+        as_carrier || self.0.forwarder.lock().has_outdated_links()
     }
 
     /// Returns the number of connections that this process carries.
@@ -160,7 +179,9 @@ impl Relay {
             self.0.forwarder.lock().tick(now);
             let peers = self.peers();
             for peer in &peers {
-                if !self.0.carrier.lock().is_linked(*peer) && self.0.dialling.lock().insert(*peer) {
+                if !self.0.carrier.lock().is_linked(*peer, &self.0.roles)
+                    && self.0.dialling.lock().insert(*peer)
+                {
                     drop(M::spawn(self.clone().link::<M>(*peer, Arc::clone(&dialer))));
                 }
             }
@@ -173,11 +194,20 @@ impl Relay {
         }
     }
 
-    /// Forwards for one carrier until its link ends.
-    pub async fn serve<M: NodeRuntime>(self, channel: RelayChannel) {
-        let (id, outbox) = self.0.forwarder.lock().connect();
+    /// Forwards for one carrier until its link ends, or it is no candidate of any address. `began` is the time at which
+    /// the connection was accepted, and `None` within this process.
+    pub async fn serve<M: NodeRuntime>(
+        self,
+        channel: RelayChannel,
+        carrier: NodeId,
+        began: Option<BootTime>,
+    ) {
+        let (id, outbox) = self.0.forwarder.lock().connect(carrier, began);
         self.0.busy.notify_one();
         let receive = |message: RelayMessage| {
+            if began.is_some() && !self.0.roles.grants().allow_link(carrier) {
+                return false;
+            }
             if !message.ice_checks.is_empty() {
                 self.0.busy.notify_one();
             }
@@ -193,25 +223,30 @@ impl Relay {
     fn peers(&self) -> BTreeSet<Peer> {
         let addresses: Vec<_> = self.0.carrier.lock().addresses().collect();
         let is_other = |node: &NodeId| *node != self.0.me || self.0.roles.is_retiring();
-        let nodes = addresses.iter().flat_map(|address| self.0.roles.candidates(*address)).filter(is_other);
+        let grants = self.0.roles.grants();
+        let nodes = addresses.iter().flat_map(|address| grants.candidates(*address)).filter(is_other);
         nodes.map(Peer::Node).chain(addresses.first().map(|_| Peer::Local)).collect()
     }
 
     /// Runs one link of the carrier.
     async fn link<M: NodeRuntime>(self, peer: Peer, dialer: Arc<dyn RelayDialer>) {
+        let began = (peer != Peer::Local).then(M::boot_now);
         let channel = match peer {
             Peer::Local => {
                 let (own, forwarder) = RelayChannel::pair();
-                drop(M::spawn(self.clone().serve::<M>(forwarder)));
+                drop(M::spawn(self.clone().serve::<M>(forwarder, self.0.me, None)));
                 Some(own)
             }
             Peer::Node(node) => M::timeout(self.timeout(), dialer.connect(node)).await.ok().flatten(),
         };
         let mut is_dialling = true;
         if let Some(channel) = channel {
-            let (id, outbox) = self.0.carrier.lock().connect(peer);
+            let (id, outbox) = self.0.carrier.lock().connect(peer, began);
             let mut checked_at = M::boot_now();
-            let receive = |message: RelayMessage| {
+            let receive = |mut message: RelayMessage| {
+                if let Peer::Node(node) = peer {
+                    self.0.roles.grants().restrict_forwarder(node, &mut message);
+                }
                 let (now, status) = (M::boot_now(), message.status.as_ref().map(|status| status.is_retiring));
                 let packets = self.0.carrier.lock().receive(id, message, now, self.timeout());
                 for packet in &packets {

@@ -8,7 +8,8 @@ use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::{broadcast, watch};
-use twinsite_model::{Event, NodeId, Revision, State};
+use twinsite_membership::MembershipCheck;
+use twinsite_model::{Event, Exclusions, NodeId, Revision, State};
 
 /// One applied revision.
 #[derive(Debug, Clone)]
@@ -78,16 +79,18 @@ pub(crate) struct StateBroadcast {
     applied: watch::Sender<u64>,
     /// IDs of the former members and of the current members.
     members: Mutex<(BTreeSet<u64>, BTreeSet<u64>)>,
+    membership: MembershipCheck,
     stopped: watch::Sender<Option<RaftStopReason>>,
 }
 
 impl StateBroadcast {
-    pub(crate) fn new(capacity: usize) -> Self {
+    pub(crate) fn new(capacity: usize, membership: MembershipCheck) -> Self {
         Self {
             state: ArcSwap::from_pointee(State::default()),
             changes: broadcast::Sender::new(capacity),
             applied: watch::Sender::new(0),
             members: Mutex::default(),
+            membership,
             stopped: watch::Sender::new(None),
         }
     }
@@ -105,6 +108,11 @@ impl StateBroadcast {
     }
 
     pub(crate) fn publish(&self, change: StateChange) {
+        let excludes =
+            |event: &Event| matches!(event, Event::CertificateWithdrawn { .. } | Event::NodeRetired(_));
+        if change.skipped || change.events.iter().any(excludes) {
+            self.exclude(&change.state);
+        }
         self.state.store(Arc::clone(&change.state));
         let _nobody_listens = self.changes.send(Arc::new(change));
     }
@@ -123,15 +131,28 @@ impl StateBroadcast {
 
     pub(crate) fn set_members(&self, retired: &BTreeSet<u64>, present: BTreeSet<u64>) {
         *self.members() = (retired.clone(), present);
+        self.exclude(&self.state());
+    }
+
+    /// Updates the check of certificates. A removed node counts from the moment given by [`Self::is_excluded`].
+    fn exclude(&self, state: &State) {
+        let (mut exclusions, (former, present)) = (Exclusions::of(state), self.members().clone());
+        for node in former {
+            exclusions.removed.entry(NodeId(node)).or_default();
+        }
+        exclusions.removed.retain(|node, _| !present.contains(&node.0));
+        self.membership.exclude(&exclusions);
     }
 
     fn members(&self) -> MutexGuard<'_, (BTreeSet<u64>, BTreeSet<u64>)> {
         self.members.lock()
     }
 
-    /// Whether the ID belongs to a node that was removed from the membership or the specification.
+    /// Whether the ID belongs to a node that was removed from the membership or the specification, also before a restore.
     pub(crate) fn is_retired(&self, node: NodeId) -> bool {
-        self.members().0.contains(&node.0) || self.state.load().retired_nodes.contains(&node)
+        self.members().0.contains(&node.0)
+            || self.state.load().retired_nodes.contains(&node)
+            || self.membership.exclusions().removed.contains_key(&node)
     }
 
     /// Whether messages from this node are rejected. A node removed from the specification participates until

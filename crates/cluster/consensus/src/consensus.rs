@@ -27,6 +27,7 @@ use openraft::{AsyncRuntime, Instant, LinearizerOption, Raft};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
+use twinsite_membership::MembershipCheck;
 use twinsite_model::encoding;
 use twinsite_model::{ApplyResult, Generation, NodeId, Proposal, State};
 
@@ -84,7 +85,8 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     ) -> Result<Self, RaftStartError> {
         let config = Arc::new(options.config()?);
         let mut contents = disk.load()?;
-        let published = Arc::new(StateBroadcast::new(options.subscription_capacity));
+        let published =
+            Arc::new(StateBroadcast::new(options.subscription_capacity, options.membership.clone()));
         let node = options.node;
         if let Some(theirs) = contents.superseded_by.filter(|theirs| *theirs > contents.generation) {
             return Err(RaftStopReason::Superseded { ours: contents.generation, theirs }.into());
@@ -332,6 +334,11 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     /// Whether this ID belongs to a former member. Such an ID can never join again.
     pub fn is_retired(&self, node: NodeId) -> bool {
         self.shared.published.is_retired(node)
+    }
+
+    /// Returns the check of certificates, which follows this node's state.
+    pub fn membership_check(&self) -> &MembershipCheck {
+        &self.shared.options.membership
     }
 
     pub fn node(&self) -> NodeId {

@@ -2,6 +2,7 @@
 //!
 //! * Heartbeats and votes, log entries, and snapshots use separate connections, so that they do not block each other.
 //! * The certificate on each side must name the cluster and the node that the sender claims to be.
+//! * An outgoing connection ends when the certificate of its server is withdrawn.
 //! * Connections use small packets, so that they survive an MTU black hole.
 //! * Every message has a size limit and every call a timeout.
 
@@ -16,7 +17,7 @@ pub use certificate_clock::CertificateClock;
 pub use client::GrpcTransport;
 pub use identity::{PeerIdentity, PeerIdentityCache, PeerIdentityError};
 pub use server::{PeerCheck, PeerService, service};
-pub use small_segments::{SmallSegmentConnector, connect_with_segment_size, listen_with_small_segments};
+pub use small_segments::{connect_with_segment_size, listen_with_small_segments};
 pub use tls::{PeerTls, TlsError};
 
 /// Metadata key under which a rejection carries the generation of the rejecting node.

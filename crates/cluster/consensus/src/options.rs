@@ -4,6 +4,7 @@ use crate::error::RaftStartError;
 use openraft::{Config, SnapshotPolicy};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use twinsite_membership::MembershipCheck;
 use twinsite_model::{ClusterName, ClusterSpec, Format, NodeId, Timing};
 
 /// Bias of openraft's own election timer, which applies when the election schedule has produced no leader.
@@ -27,6 +28,8 @@ pub struct RaftOptions {
     pub format_max: Format,
     /// The cluster that this node founds, unless it or a peer has a history.
     pub founding: Option<FoundingPlan>,
+    /// Gets the exclusions of the state before anything else learns of them. The transport checks its peers with it.
+    pub membership: MembershipCheck,
     /// Heartbeat and election timeouts.
     pub timing: Timing,
     /// Bias of the election timer.
@@ -57,6 +60,7 @@ impl RaftOptions {
             node,
             format_max: Format::NEWEST,
             founding: None,
+            membership: MembershipCheck::default(),
             timing,
             bias: ElectionBias::default(),
             start_delay: timing.election_max,

@@ -95,6 +95,9 @@ pub struct AcmeAccount {
     pub url: String,
     /// The key that signs the account's requests.
     pub key: KeyId,
+    /// Whether a removed or withdrawn node may know the key. The issuer then replaces it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_key_exposed: bool,
 }
 
 /// A set of host names with its certificates, its running order and its schedule.

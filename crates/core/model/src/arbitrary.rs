@@ -260,7 +260,7 @@ fn other_command() -> BoxedStrategy<Command> {
         spec().prop_map(|spec| Command::ApplySpec { spec }),
         node_spec().prop_map(|node| Command::PutNode { node }),
         node().prop_map(|node| Command::RetireNode { node }),
-        format().prop_map(|format| Command::RaiseFormat { format }),
+        (0..=Format::NEWEST.0).prop_map(|number| Command::RaiseFormat { format: Format(number) }),
         (node(), incarnation(), format(), text()).prop_map(|(node, incarnation, format_max, version)| {
             Command::RecordIncarnation { node, incarnation, format_max, version }
         }),

@@ -1,5 +1,7 @@
 //! Certificates that were withdrawn before they expired.
 
+pub(crate) mod exclusions;
+
 use crate::time::WallTime;
 use std::fmt;
 use std::str::FromStr;

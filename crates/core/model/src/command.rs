@@ -331,6 +331,8 @@ impl Command {
             Self::BeginOperation { overrides, .. } if overrides.contains(&SafetyRule::ProviderReady) => {
                 Format::TWO_SITES
             }
+            // A late member with an older program must stop at this entry, because it would refuse it.
+            Self::RaiseFormat { format } if *format >= Format::EXCLUSIONS => *format,
             Self::ApplySpec { spec } => spec.required_format(),
             Self::PutNode { node } => node.required_format(),
             // No wildcard, so that a new command does not compile without its format.

@@ -1,7 +1,7 @@
 //! Versions of the stored format.
 
 /// The version of the encoding and meaning of commands that a cluster has agreed to use. A leader raises it only
-/// when every member can read it, so that a cluster of mixed versions can be upgraded one node at a time.
+/// when every member that has started can read it, so that a cluster of mixed versions can be upgraded one node at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Format(pub u32);
 
@@ -39,6 +39,8 @@ impl Format {
     pub const GATEWAY: Self = Self(15);
     /// Adds services without media, the names of removed nodes, and the time that the detection of a fault took.
     pub const RECORDS: Self = Self(16);
+    /// Replaces the secrets that a removed or withdrawn node knew. A node that never started holds back no format.
+    pub const EXCLUSIONS: Self = Self(17);
     /// The newest format that this program reads and writes.
-    pub const NEWEST: Self = Self::RECORDS;
+    pub const NEWEST: Self = Self::EXCLUSIONS;
 }

@@ -25,6 +25,7 @@ pub mod timing;
 
 pub use apply::Refusal;
 pub use apply::{ApplyResult, DrillBlock, Effect};
+pub use certificates::exclusions::{Credential, Exclusion, Exclusions};
 pub use certificates::{CertificateSerial, Withdrawal};
 pub use command::{Command, NewVerdict, Proposal};
 pub use disabled_rules::{DisabledRule, DisabledRules};

@@ -535,6 +535,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                 reason: "a stolen laptop".to_owned(),
             },
         ),
+        ("raise-format-17", Command::RaiseFormat { format: Format::EXCLUSIONS }),
         ("correct-clock", Command::CorrectClock { after: 1, to: WallTime(1_700_000_000_000) }),
         ("set-redis-mode", Command::Redis(RedisCommand::SetMode { token, mode: RedisMode::Paired })),
     ];

@@ -1,7 +1,9 @@
 //! `client.toml`: the connection settings that commands use.
 
+mod members_file;
+
 use crate::error::CliError;
-use crate::files::write_atomically;
+use members_file::MembersFile;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
@@ -9,11 +11,12 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use twinsite_api::{Client, ClientOptions, MembersObserver};
+use twinsite_api::{Client, ClientOptions};
 use twinsite_cluster_tasks::NodeRuntime;
 use twinsite_consensus::TokioRuntime;
-use twinsite_diagnostics::{Diagnostic, FileError, read_text, read_toml};
+use twinsite_diagnostics::{Diagnostic, FileError, read_toml};
 use twinsite_lab::lab::{self, LabError, leftovers};
+use twinsite_membership::MembershipCheck;
 use twinsite_model::dial::DialMap;
 use twinsite_model::{ClusterName, Principal};
 use twinsite_node_config::certificate_status::{CertificateProblem, CertificateStatus};
@@ -39,7 +42,7 @@ pub struct ClientFile {
     /// Address translations, for networks that need them.
     #[serde(default)]
     pub dial: DialMap,
-    /// The file beside this one that keeps the members' addresses, once they differ from `endpoints`.
+    /// The file beside this one that keeps the members' addresses and the exclusions.
     #[serde(skip)]
     pub members_file: Option<PathBuf>,
 }
@@ -78,32 +81,6 @@ impl ClientFile {
         // A file with one endpoint stays with that node.
         file.members_file = (file.endpoints.len() > 1).then(|| real.with_added_extension("members"));
         Ok(file)
-    }
-
-    /// Returns the last known members, and then the other endpoints of the file.
-    fn known_endpoints(&self) -> Vec<SocketAddr> {
-        let text = self.members_file.as_ref().and_then(|path| read_text(path, FILE_BYTES_MAX).ok());
-        let mut known: Vec<SocketAddr> =
-            text.unwrap_or_default().lines().filter_map(|line| line.parse().ok()).collect();
-        known.sort_by_key(|address| {
-            self.endpoints.iter().position(|listed| listed == address).unwrap_or(usize::MAX)
-        });
-        let former: Vec<_> =
-            self.endpoints.iter().filter(|address| !known.contains(address)).copied().collect();
-        [known, former].concat()
-    }
-
-    /// Returns the function that stores the members' addresses. Without the right to write, the command works as before.
-    fn members_observer(&self) -> Option<MembersObserver> {
-        let (path, listed) = (self.members_file.clone()?, self.endpoints.clone());
-        Some(Arc::new(move |members| {
-            let text: String = members.iter().map(|address| address.to_string() + "\n").collect();
-            let stored = fs::read_to_string(&path).ok();
-            let is_listed = stored.is_none() && members.iter().all(|address| listed.contains(address));
-            if !is_listed && stored.as_ref() != Some(&text) {
-                write_atomically(&path, &text, 0o644).ok();
-            }
-        }))
     }
 
     /// Moves this thread into the cluster's network namespace, if it has one. Threads started later inherit it.
@@ -188,36 +165,16 @@ pub fn client(file: &ClientFile) -> Result<Client, CliError> {
     {
         return Err(CliError::Unreachable(format!("{}: {ended}", file.tls.cert.display())));
     }
-    let tls = credentials.client();
-    let mut options = ClientOptions::new(file.known_endpoints(), tls, server_name(&file.cluster));
+    let mut options =
+        ClientOptions::new(file.endpoints.clone(), credentials.client(), server_name(&file.cluster));
     options.dial = file.dial.clone();
-    options.on_members = file.members_observer();
-    Ok(Client::new(options)?)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_client_file_remembers_the_members() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("client.toml");
-        let read = |endpoints: &str| {
-            let text = format!(
-                "cluster = 'meet'\nendpoints = [{endpoints}]\ntls = {{ ca = 'a', cert = 'b', key = 'c' }}"
-            );
-            fs::write(&path, text).unwrap();
-            ClientFile::read(&path).unwrap()
-        };
-        let at = |hosts: &[u8]| {
-            hosts.iter().map(|host| SocketAddr::from(([10, 0, 0, *host], 1))).collect::<Vec<_>>()
-        };
-        let file = read("'10.0.0.1:1', '10.0.0.2:1'");
-        file.members_observer().unwrap()(&at(&[1, 2]));
-        assert_eq!(folder.path().read_dir().unwrap().count(), 1, "the file lists all members");
-        file.members_observer().unwrap()(&at(&[3, 2]));
-        assert_eq!(file.known_endpoints(), at(&[2, 3, 1]));
-        assert_eq!(read("'10.0.0.1:1'").known_endpoints(), at(&[1]));
+    if let Some(path) = file.members_file.clone() {
+        let stored =
+            MembersFile { path, listed: file.endpoints.clone(), authority: crc32c::crc32c(credentials.ca()) };
+        let known = stored.read();
+        options.endpoints = stored.endpoints(&known);
+        options.membership = MembershipCheck::new(known.exclusions);
+        options.observer = Some(Arc::new(stored));
     }
+    Ok(Client::new(options)?)
 }

@@ -2,14 +2,14 @@
 
 use crate::config::TlsConfig;
 use rustls::server::WebPkiClientVerifier;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{RootCertStore, ServerConfig};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use twinsite_api::{ApiError, ClientTls, ErrorReason};
-use twinsite_consensus::grpc::{PeerIdentity, PeerTls, TlsError};
+use twinsite_consensus::grpc::{PeerTls, TlsError};
 use twinsite_model::{ClusterName, NodeId, Principal};
 
 /// HTTP/2, the only protocol of gRPC.
@@ -131,20 +131,6 @@ impl TlsCredentials {
             .map_err(|error| own(&error))?;
         config.alpn_protocols.push(ALPN_HTTP2.to_vec());
         Ok(Arc::new(config))
-    }
-
-    /// Returns a client configuration that accepts only this peer.
-    pub fn peer_client(&self, expected: PeerIdentity) -> Result<ClientConfig, TlsError> {
-        let own = |error: &dyn std::fmt::Display| TlsError::Own(error.to_string());
-        let chain = CertificateDer::pem_slice_iter(&self.cert).collect::<Result<Vec<_>, _>>();
-        let key = PrivateKeyDer::from_pem_slice(&self.key).map_err(|error| own(&error))?;
-        ClientConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| own(&error))?
-            .dangerous()
-            .with_custom_certificate_verifier(self.peer_tls()?.verifier(expected))
-            .with_client_auth_cert(chain.map_err(|error| own(&error))?, key)
-            .map_err(|error| own(&error))
     }
 
     /// Returns the TLS settings for a client of the public API.

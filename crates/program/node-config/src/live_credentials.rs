@@ -18,9 +18,10 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use twinsite_cluster_tasks::NodeRuntime;
 use twinsite_consensus::TokioRuntime;
-use twinsite_consensus::grpc::TlsError;
+use twinsite_consensus::grpc::{PeerTls, TlsError};
 use twinsite_controller::CertificateView;
-use twinsite_model::{ClusterName, NodeId, WallTime};
+use twinsite_membership::MembershipCheck;
+use twinsite_model::{ClusterName, Credential, Exclusions, Generation, NodeId, WallTime};
 
 /// File in the data directory.
 const KEPT: &str = "certificate";
@@ -155,12 +156,17 @@ pub struct LiveCredentials {
     now: watch::Sender<Arc<TlsCredentials>>,
     /// Cached status of the certificate in use, because every report needs it and parsing is slow.
     status: Arc<ArcSwapOption<CertificateStatus>>,
+    membership: MembershipCheck,
 }
 
 impl LiveCredentials {
     /// Starts with the credentials that were loaded at startup.
     pub fn new(loaded: &HostConfig, first: TlsCredentials) -> Self {
+        // The file of a restore stays on the host. A cluster that is founded there later uses the same node ids.
+        let is_restored = loaded.node.first_generation > Generation(1);
+        let restored = if is_restored { loaded.exclusions.clone() } else { Exclusions::default() };
         let live = Self {
+            membership: MembershipCheck::new(restored),
             files: CredentialFiles::of(&loaded.node),
             cluster: loaded.spec.cluster.clone(),
             node: loaded.me.id,
@@ -174,6 +180,22 @@ impl LiveCredentials {
     /// Returns the credentials in use.
     pub fn now(&self) -> Arc<TlsCredentials> {
         Arc::clone(&self.now.borrow())
+    }
+
+    /// Returns this process's check of other certificates.
+    pub const fn membership(&self) -> &MembershipCheck {
+        &self.membership
+    }
+
+    /// Returns the TLS settings for connections to other nodes.
+    pub fn peer_tls(&self) -> Result<PeerTls, TlsError> {
+        Ok(self.now().peer_tls()?.checking(self.membership.clone()))
+    }
+
+    /// Whether this process knows that its own certificate is withdrawn, or that its node is removed.
+    pub fn is_excluded(&self) -> bool {
+        let own = self.view().map(|own| Credential { serial: own.serial, node: Some(self.node) });
+        own.is_some_and(|own| self.membership.check(&own).is_err())
     }
 
     /// Subscribes to the credentials in use.
@@ -218,6 +240,11 @@ impl LiveCredentials {
 
     /// Polls the files, and logs once a day while the certificate is unusable.
     pub async fn follow_files(self, stop: CancellationToken) {
+        self.follow_files_every(LOOK_EVERY, stop).await;
+    }
+
+    /// Like [`Self::follow_files`], at another interval.
+    pub async fn follow_files_every(self, interval: Duration, stop: CancellationToken) {
         let (mut error_body, mut problem) = (None, None);
         loop {
             let this = self.clone();
@@ -228,7 +255,7 @@ impl LiveCredentials {
             self.log_problem(&mut problem);
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep(interval) => {}
             }
         }
     }

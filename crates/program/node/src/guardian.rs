@@ -3,7 +3,7 @@
 use crate::error::NodeError;
 use crate::exit::{cancel_on_signal, exit_with_stdin};
 use crate::peer::PeerClient;
-use crate::tasks::follow_renewals;
+use crate::tasks::connect_without_state;
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use twinsite_guardian::{EndedToken, GuardianConfig, ReleaseObserver};
 use twinsite_model::NodeId;
 use twinsite_model::spec::validate::FLOATING_IPS_MAX;
 use twinsite_node_config::known_spec::KnownSpec;
-use twinsite_node_config::live_credentials::{self, LiveCredentials};
+use twinsite_node_config::live_credentials;
 use twinsite_node_config::telemetry::{self, LogFormat};
 use twinsite_node_config::{config, service_manager};
 use twinsite_scheduling::raise_thread_priority;
@@ -46,12 +46,8 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
         .build()
         .map_err(|source| NodeError::System { what: "start the runtime", source })?;
     runtime.block_on(async {
-        let peers =
-            PeerClient::new(loaded.me.id, &loaded.spec, credentials.peer_tls()?, loaded.node.dial.clone());
         let stop = cancel_on_signal()?;
-        let credentials = LiveCredentials::new(&loaded, credentials);
-        tokio::spawn(follow_renewals(credentials.clone(), peers.clone(), None, stop.clone()).boxed());
-        tokio::spawn(credentials.follow_files(stop.clone()).boxed());
+        let peers = connect_without_state(&loaded, credentials, &stop)?;
         tokio::spawn(service_manager::send_watchdog_pings().boxed());
         tokio::spawn(keep_warm(peers.clone(), stop.clone()).boxed());
         tokio::spawn(follow_members(data.clone(), peers.clone()).boxed());

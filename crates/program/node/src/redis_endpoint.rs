@@ -7,8 +7,7 @@ use crate::error::NodeError;
 use crate::exit::{cancel_on_signal, exit_with_stdin};
 use crate::peer::PeerClient;
 use crate::redis_protocol;
-use crate::tasks::follow_renewals;
-use futures_util::FutureExt;
+use crate::tasks::connect_without_state;
 use router::Router;
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{File, Permissions};
@@ -20,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use twinsite_cluster_tasks::{NodeRuntime, renew_from_peers};
 use twinsite_consensus::TokioRuntime;
 use twinsite_node_config::config::{self, HostConfig, RedisEndpointConfig};
-use twinsite_node_config::live_credentials::{self, LiveCredentials};
+use twinsite_node_config::live_credentials;
 use twinsite_node_config::redis_settings::{EndpointSettings, PrimarySource};
 use twinsite_node_config::telemetry::LogFormat;
 use twinsite_node_config::{service_manager, telemetry};
@@ -124,11 +123,5 @@ fn acquire_instance_lock(data: &Path) -> Result<File, NodeError> {
 
 /// Creates a peer client with the certificate of this host's node. Without it, only that node can grant permits.
 fn connect_peers(loaded: &HostConfig, stop: &CancellationToken) -> Result<PeerClient, NodeError> {
-    let credentials = live_credentials::load(loaded)?;
-    let peers =
-        PeerClient::new(loaded.me.id, &loaded.spec, credentials.peer_tls()?, loaded.node.dial.clone());
-    let credentials = LiveCredentials::new(loaded, credentials);
-    tokio::spawn(follow_renewals(credentials.clone(), peers.clone(), None, stop.clone()).boxed());
-    tokio::spawn(credentials.follow_files(stop.clone()).boxed());
-    Ok(peers)
+    Ok(connect_without_state(loaded, live_credentials::load(loaded)?, stop)?)
 }

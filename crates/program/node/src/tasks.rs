@@ -7,7 +7,8 @@
 //! | `shared` | state that all tasks share |
 //! | `urgent` | tasks that a lease depends on, on dedicated threads |
 //! | `reconcile` | applies the replicated state to the local components |
-//! | `incarnation`, `founding`, `removed` | this node's incarnation; the start of a founder; this node's own removal |
+//! | `incarnation`, `founding` | this node's incarnation; the start of a founder |
+//! | `exclusions` | this node's own removal; the exclusions for the host's other processes |
 //! | `proposer` | commits a command through the leader |
 //! | `address` | holds floating IPs: the guardian, the kernel, the providers, and the path to the clients |
 //! | `traffic` | connects the proxy with upstreams, rooms, media, Redis and certificates |
@@ -22,6 +23,7 @@ mod address;
 mod api;
 mod assembly;
 mod drills;
+mod exclusions;
 mod founding;
 mod incarnation;
 mod known_spec;
@@ -29,7 +31,6 @@ mod monitor;
 mod proposer;
 mod reconcile;
 mod reload;
-mod removed;
 mod run;
 mod servers;
 mod shared;
@@ -48,7 +49,7 @@ pub use monitor::peer_diagnosis::{another_disk, refused};
 pub use monitor::tls_probe::{LARGE_PACKETS_LOST, TlsProbe};
 pub use reload::{Reloaded, reload};
 pub use run::run;
-pub use servers::renewal::follow as follow_renewals;
+pub(crate) use servers::renewal::connect_without_state;
 pub use traffic::redis::{
     credentials as redis_credentials, failure as redis_failure, managed as redis_server,
 };

@@ -30,7 +30,7 @@ pub enum Rule {
     WatchIsComplete,
     /// At most one provider call per address is in flight.
     OneCall,
-    /// Every node can read every log entry.
+    /// Every node that has started once can read every log entry.
     Readable,
     /// A floating address is announced only at a site that answered for it, under a token as new as the agreed one.
     AnnouncedFollows,
@@ -53,6 +53,8 @@ pub enum Rule {
     NoNeedlessMove,
     /// Without a fault, neither a switchover nor a reload closes a connection.
     ConnectionsKept,
+    /// A node whose certificate is withdrawn gets no later entry.
+    WithdrawnLearnsNothing,
     /// No assertion fails.
     NoPanic,
 }

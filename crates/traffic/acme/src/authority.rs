@@ -9,8 +9,8 @@ use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use http::{StatusCode, header};
 use instant_acme::{
-    Account, CertificateIdentifier, Error, ExternalAccountKey, Identifier, NewAccount, NewOrder, Order,
-    OrderStatus,
+    Account, AccountCredentials, CertificateIdentifier, Error, ExternalAccountKey, Identifier, NewAccount,
+    NewOrder, Order, OrderStatus,
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -71,20 +71,40 @@ impl<'a> Authority<'a> {
             )),
             error => error,
         })?;
+        let this = Self { spec, is_new_account: true, account, transport, cluster };
+        this.record(&credentials).await?;
+        tracing::info!(account = this.account.id(), "acme account created");
+        Ok(this)
+    }
+
+    /// Gives the account a new key, if an excluded node may know the present one (RFC 8555 section 7.3.5).
+    pub(crate) async fn replace_exposed_key(mut self) -> Result<(), OrderError> {
+        let (cluster, directory) = (self.cluster, &self.spec.directory);
+        if !cluster.state().acme.accounts.get(directory).is_some_and(|account| account.is_key_exposed) {
+            return Ok(());
+        }
+        // An issuer that cannot commit the new key would lose the account.
+        cluster.catch_up().await;
+        if cluster.state().acme.issuer == Some(cluster.me()) {
+            let changed = self.account.update_key().await;
+            self.record(&changed.map_err(|error| self.error(&error))?).await?;
+            tracing::info!(account = self.account.id(), "acme account key replaced");
+        }
+        Ok(())
+    }
+
+    /// Shares the account's key, and commits the account.
+    async fn record(&self, credentials: &AccountCredentials) -> Result<(), OrderError> {
         let pair = rcgen::KeyPair::try_from(credentials.private_key()).map_err(|error| error.to_string());
         let key =
             pair.and_then(|pair| PrivateKey::from_pem(pair.serialize_pem())).map_err(OrderError::Local)?;
-        cluster.share_key(&key).await.map_err(OrderError::Local)?;
-        let record = Some(AcmeAccount { url: account.id().to_owned(), key: key.id().clone() });
-        cluster
-            .commit(AcmeCommand::SetAccount {
-                issuer: cluster.me(),
-                authority: spec.directory.clone(),
-                account: record,
-            })
+        self.cluster.share_key(&key).await.map_err(OrderError::Local)?;
+        let (url, authority) = (self.account.id().to_owned(), self.spec.directory.clone());
+        let account = Some(AcmeAccount { url, key: key.id().clone(), is_key_exposed: false });
+        self.cluster
+            .commit(AcmeCommand::SetAccount { issuer: self.cluster.me(), authority, account })
             .await?;
-        tracing::info!(account = account.id(), "acme account created");
-        Ok(Self { spec, is_new_account: true, account, transport, cluster })
+        Ok(())
     }
 
     /// Classifies the error of the last request.

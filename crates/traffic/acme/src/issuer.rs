@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use twinsite_model::acme::{AcmeCommand, HostNames, IssuedCertificate, stored_error};
+use twinsite_model::acme::{AcmeCommand, HostNames, IssuedCertificate, KeyId, stored_error};
 use twinsite_model::spec::{AcmeSpec, AuthoritySpec};
 use twinsite_model::{Format, State};
 
@@ -30,11 +30,14 @@ pub struct CertificateIssuer {
     reviews: BTreeMap<HostNames, (String, Instant)>,
     /// The time of each authority's next check, by directory URL.
     checks: BTreeMap<String, Instant>,
+    /// The exposed account keys for which a check has been scheduled.
+    exposed_keys: BTreeSet<KeyId>,
 }
 
 impl CertificateIssuer {
     pub fn new(cluster: Arc<dyn ClusterLink>, acme: AcmeSpec, certificates: BTreeSet<HostNames>) -> Self {
-        Self { cluster, acme, certificates, reviews: BTreeMap::new(), checks: BTreeMap::new() }
+        let (reviews, checks, exposed_keys) = Default::default();
+        Self { cluster, acme, certificates, reviews, checks, exposed_keys }
     }
 
     /// Runs until it is dropped. That is safe at any point, because a successor continues from the committed records.
@@ -55,6 +58,11 @@ impl CertificateIssuer {
     /// Does the most urgent piece of work.
     pub(crate) async fn step(&mut self) -> Result<(), CommitRefusal> {
         let (state, empty) = (self.cluster.state(), Arc::default());
+        for (directory, account) in state.acme.accounts.iter().filter(|(_, account)| account.is_key_exposed) {
+            if self.exposed_keys.insert(account.key.clone()) {
+                self.checks.remove(directory);
+            }
+        }
         let record = |hosts| state.acme.certificates.get(hosts).unwrap_or(&empty);
         let plans = self.certificates.iter().map(|hosts| (hosts, record(hosts).plan(&self.acme, hosts)));
         let due = plans.filter(|(_, plan)| plan.at <= self.cluster.now()).min_by_key(|(_, plan)| plan.at);
@@ -105,15 +113,16 @@ impl CertificateIssuer {
 }
 
 /// Contacts an authority, and creates the account there before a certificate needs it: an unused external account
-/// key may expire within days. Returns the delay until the next check.
+/// key may expire within days. It also replaces an exposed account key. Returns the delay until the next check.
 async fn check(
     cluster: &dyn ClusterLink,
     acme: &AcmeSpec,
     authority: &AuthoritySpec,
 ) -> Result<Duration, CommitRefusal> {
     let retry_delay = acme.retry_delay.0.saturating_mul(REVIEW_RETRY_FACTOR);
-    let (error, delay) = match Authority::connect(cluster, acme, authority).await {
-        Ok(_) => (None, REVIEW_INTERVAL_MAX),
+    let checked = async { Authority::connect(cluster, acme, authority).await?.replace_exposed_key().await };
+    let (error, delay) = match checked.await {
+        Ok(()) => (None, REVIEW_INTERVAL_MAX),
         Err(OrderError::Superseded(refusal)) => return Err(refusal),
         Err(OrderError::RateLimited(error, pause)) => (Some(error), pause.max(retry_delay)),
         Err(error) => (Some(error.to_string()), retry_delay),

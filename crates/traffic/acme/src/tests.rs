@@ -11,8 +11,8 @@ use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
-use twinsite_model::Format;
 use twinsite_model::acme::{AcmeCommand, HostNames, ManagedCertificate};
+use twinsite_model::{Command, Format};
 
 const HOST: &str = "meet.example.org";
 const SPEC: &str = r#"
@@ -93,6 +93,27 @@ async fn an_unauthorized_order_discards_only_a_closed_account() {
         assert!(test.fail(2).await.contains("this profile is not permitted"));
         assert_eq!(test.authority.state().count("/first/new-account"), accounts, "{account:?}");
     }
+}
+
+#[tokio::test]
+async fn a_withdrawal_replaces_the_account_key_and_a_failure_keeps_the_account() {
+    let mut test = IssuerTest::start("", Format::NEWEST).await;
+    let account = |test: &IssuerTest| test.cluster.state().acme.accounts.values().next().cloned().unwrap();
+    let rejection = ("/first/new-order", problem(400, "rejectedIdentifier", "not this name"));
+    test.authority.state().overrides =
+        vec![rejection, ("/first/key-change", problem(500, "serverInternal", "no change now"))];
+    test.fail(1).await;
+    let first = account(&test);
+    test.cluster
+        .apply(Command::WithdrawCertificate { serial: "a1".parse().unwrap(), reason: String::new() })
+        .unwrap();
+    test.run_until(|test| test.authority_error().contains("no change now")).await;
+    assert_eq!(account(&test).key, first.key);
+
+    test.authority.state().overrides.pop();
+    test.run_until(|test| !account(test).is_key_exposed).await;
+    assert!(account(&test).url == first.url && account(&test).key != first.key);
+    assert_eq!(test.authority.state().count("/first/new-account"), 1);
 }
 
 #[tokio::test]

@@ -84,7 +84,11 @@ impl AcmeCluster {
     /// Copies the files to the hosts, and starts them.
     pub(super) fn start(&self) {
         self.hosts.run(DESK, "twinsite init --spec meet/cluster.toml");
-        for (name, host) in NODES {
+        self.start_nodes(&NODES);
+    }
+
+    pub(super) fn start_nodes(&self, nodes: &[(&str, &str)]) {
+        for &(name, host) in nodes {
             self.hosts.run(
                 host,
                 &format!("cp -r meet/hosts/{name}/. /etc/twinsite/ && mkdir /run/twinsite/announced"),

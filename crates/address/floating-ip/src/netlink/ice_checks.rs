@@ -24,6 +24,9 @@ const DATAGRAMS_MAX: usize = 64;
 /// About twice the size of a browser's check.
 const REQUEST_BYTES_MAX: usize = 256;
 const UDP: u8 = 17;
+/// The type of a binding request, and the magic cookie (RFC 8489 section 5).
+const BINDING_REQUEST: [u8; 2] = [0, 1];
+const COOKIE: [u8; 4] = [0x21, 0x12, 0xa4, 0x42];
 
 /// A STUN binding request from a client to a floating IP.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,6 +50,15 @@ impl IceCheck {
         let port = |at: usize| u16::from_be_bytes([udp[at], udp[at + 1]]);
         let flow = Flow::new((client, port(0)).into(), (server, port(2)).into());
         (request.len() <= REQUEST_BYTES_MAX).then(|| Self { flow, request: request.to_vec() })
+    }
+
+    /// Whether this is one whole binding request within the size limit, between addresses of one family.
+    pub fn is_valid(&self) -> bool {
+        let Some((header, attributes)) = self.request.split_first_chunk::<20>() else { return false };
+        let length = usize::from(u16::from_be_bytes([header[2], header[3]]));
+        (header[..2] == BINDING_REQUEST && header[4..8] == COOKIE && length == attributes.len())
+            && self.request.len() <= REQUEST_BYTES_MAX
+            && self.flow.address.is_ipv4() == self.flow.tuple.client.is_ipv4()
     }
 
     /// Sends the check through this host's forwarding rules, with the client's address. The client ignores the response.

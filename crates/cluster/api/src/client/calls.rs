@@ -48,6 +48,7 @@ impl Client {
 
     /// Returns each node's local state, however stale, or the error of the call to that node.
     pub async fn local_states(&self) -> Vec<(SocketAddr, Result<v1::GetStateResponse, ApiError>)> {
+        self.confirm_members().await;
         let request = v1::GetStateRequest { consistency: v1::Consistency::Local.into() };
         let deadline = Instant::now() + self.inner.options.timeout;
         let ask = |channel| async move {

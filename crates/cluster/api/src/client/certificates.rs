@@ -103,6 +103,7 @@ impl Client {
         at: SocketAddr,
         files: &v1::InstallCertificateRequest,
     ) -> Result<v1::InstallCertificateResponse, ApiError> {
+        self.confirm_members().await;
         let unknown = || ApiError::new(ErrorReason::UnknownNode, format!("this client has no node at {at}"));
         let node = &self.nodes().into_iter().find(|node| node.address == at).ok_or_else(unknown)?;
         let deadline = || Instant::now() + self.inner.options.timeout;

@@ -39,6 +39,7 @@ impl Client {
             dry_run: wanted.dry_run,
             scenario: String::new(),
         };
+        self.confirm_members().await;
         let mut last = ApiError::new(ErrorReason::Unavailable, "no node answered");
         let nodes = self.in_order().into_iter();
         for node in nodes.filter(|node| wanted.on.is_none_or(|on| on == node.address)) {

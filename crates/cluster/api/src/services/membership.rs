@@ -8,7 +8,7 @@ use crate::{hosts, v1};
 use tonic::{Request, Response, Status};
 use twinsite_controller::OperatorAction;
 use twinsite_model::spec::{self, NodeSpec};
-use twinsite_model::{Command, NodeId, Role};
+use twinsite_model::{NodeId, Role};
 
 change_requests!(
     ImportServerCertificateRequest,
@@ -102,14 +102,21 @@ impl MembershipService for Service {
         Ok(Response::new(self.0.backend.certificates().await?))
     }
 
+    async fn list_exclusions(
+        &self,
+        request: Request<v1::ListExclusionsRequest>,
+    ) -> Result<Response<v1::ListExclusionsResponse>, Status> {
+        self.0.caller(&request, Role::Viewer)?;
+        Ok(Response::new(self.0.backend.exclusions()))
+    }
+
     async fn withdraw_certificate(
         &self,
         request: Request<v1::WithdrawCertificateRequest>,
     ) -> Result<Response<v1::WithdrawCertificateResponse>, Status> {
         let (caller, given, request) = self.0.change(request, Role::Admin)?;
         let serial = parsed("serial", &request.serial)?;
-        let action = OperatorAction::Propose(Command::WithdrawCertificate { serial, reason: request.reason });
-        let revision = self.0.backend.change(&caller, given, action).await?;
+        let revision = self.0.backend.withdraw_certificate(&caller, given, serial, request.reason).await?;
         Ok(Response::new(v1::WithdrawCertificateResponse { revision: revision.0 }))
     }
 

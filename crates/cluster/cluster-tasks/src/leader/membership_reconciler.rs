@@ -1,5 +1,5 @@
 //! Leader duties outside the controller: the initial specification, the generation after a forced recovery,
-//! and the Raft membership.
+//! the exclusions after a restore, and the Raft membership.
 
 mod membership;
 mod recovery;
@@ -100,6 +100,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             return Ok(());
         }
         self.finish_recovery().await?;
+        self.record_exclusions().await?;
         let state = self.raft.state();
         if let Some(spec) = &state.spec {
             let status = self.raft.status().borrow().clone();
@@ -109,9 +110,13 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
     }
 
     async fn propose(&self, command: Command) -> Result<(), ReconcileError> {
+        self.propose_as(format!("node {}", self.name), command).await
+    }
+
+    async fn propose_as(&self, by: String, command: Command) -> Result<(), ReconcileError> {
         let proposal = Proposal {
             at: self.controller_task.proposal_time::<M>().await,
-            by: format!("node {}", self.name),
+            by,
             request: None,
             expected_revision: None,
             preconditions: Vec::new(),

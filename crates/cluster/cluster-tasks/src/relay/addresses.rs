@@ -1,13 +1,14 @@
 //! This node's role at each floating IP whose connections can be kept.
 
+use super::grants::Grants;
 use crate::address::floating_ip_driver::FloatingIpHandle;
 use crate::address::floating_ip_supervisor::FloatingIpHandles;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
-use twinsite_model::{ClusterSpec, NodeId, State, Step, StepResult};
+use twinsite_model::{BootTime, NodeId, State, Step, StepResult};
 
 /// Whether the connections of an address can be kept. A loopback address belongs to a cluster on one machine.
 pub const fn can_keep(ip: &FloatingIpSpec) -> bool {
@@ -24,7 +25,9 @@ pub(super) enum Role {
 #[derive(Default)]
 struct Roles {
     by_address: BTreeMap<IpAddr, Role>,
-    candidates: BTreeMap<IpAddr, BTreeSet<NodeId>>,
+    grants: Arc<Grants>,
+    /// Time of the last change of this process's certificate.
+    renewed_at: Option<BootTime>,
     is_retiring: bool,
 }
 
@@ -57,14 +60,28 @@ impl AddressRoles {
         });
         let roles = roles.collect();
         self.0.lock().by_address = roles;
-        self.set_candidates(spec);
+        self.set_grants(Grants::of(spec));
     }
 
-    pub(super) fn set_candidates(&self, spec: &ClusterSpec) {
-        let of_address =
-            |ip: &FloatingIpSpec| (ip.address, spec.candidates(ip).map(|node| node.id).collect());
-        let candidates = spec.floating_ips.iter().filter(|ip| can_keep(ip)).map(of_address).collect();
-        self.0.lock().candidates = candidates;
+    pub(super) fn set_grants(&self, grants: Grants) {
+        let mut roles = self.0.lock();
+        if *roles.grants != grants {
+            roles.grants = Arc::new(grants);
+        }
+    }
+
+    /// Returns the same `Arc` until the grants change.
+    pub(super) fn grants(&self) -> Arc<Grants> {
+        Arc::clone(&self.0.lock().grants)
+    }
+
+    pub(super) fn set_renewed(&self, now: BootTime) {
+        self.0.lock().renewed_at = Some(now);
+    }
+
+    /// Whether a link that began at this time may use an earlier certificate of this process. A local link has no time.
+    pub(super) fn is_outdated(&self, began: Option<BootTime>) -> bool {
+        began.is_some() && began <= self.0.lock().renewed_at
     }
 
     /// Ends all claims, because this process no longer learns of moves.
@@ -81,10 +98,6 @@ impl AddressRoles {
 
     pub(super) fn is_retiring(&self) -> bool {
         self.0.lock().is_retiring
-    }
-
-    pub(super) fn candidates(&self, address: IpAddr) -> BTreeSet<NodeId> {
-        self.0.lock().candidates.get(&address).cloned().unwrap_or_default()
     }
 
     /// Whether this process has learnt of an address for which it is a candidate.

@@ -1,6 +1,7 @@
 //! The carrier has the sockets of kept connections. It lists them at every possible owner, and sends their replies
 //! through the one that serves the address.
 
+use super::addresses::AddressRoles;
 use super::link::{FlowChange, ForwarderStatus, Outbox, PacketQueue, RelayMessage};
 use super::packet::TcpHeader;
 use std::collections::BTreeMap;
@@ -57,6 +58,8 @@ impl KeptFlow {
 
 struct Link {
     peer: Peer,
+    /// Time before the dial; `None` for the local link.
+    began: Option<BootTime>,
     outbox: Arc<Outbox>,
     status: Option<ForwarderStatus>,
 }
@@ -165,14 +168,14 @@ impl Carrier {
     }
 
     /// Registers a new link, and sends the whole list.
-    pub(super) fn connect(&mut self, peer: Peer) -> (u64, Arc<Outbox>) {
+    pub(super) fn connect(&mut self, peer: Peer, began: Option<BootTime>) -> (u64, Arc<Outbox>) {
         let outbox = Arc::new(Outbox::default());
         outbox.write(|message| {
             message.changes = self.flows.keys().map(|flow| (*flow, FlowChange::Added)).collect();
             message.version = Some(self.version);
         });
         self.next_link += 1;
-        self.links.insert(self.next_link, Link { peer, outbox: Arc::clone(&outbox), status: None });
+        self.links.insert(self.next_link, Link { peer, began, outbox: Arc::clone(&outbox), status: None });
         (self.next_link, outbox)
     }
 
@@ -183,14 +186,20 @@ impl Carrier {
         self.paths.values_mut().filter(|path| path.link == Some(id)).for_each(|path| path.link = successor);
     }
 
-    /// Whether a peer has a link to its current process, or may get one.
-    pub(super) fn is_linked(&self, peer: Peer) -> bool {
+    /// Whether a peer has a link to its current process, with the current certificates of both ends.
+    pub(super) fn is_linked(&self, peer: Peer, roles: &AddressRoles) -> bool {
         let is_retiring =
             |link: &Link| peer != Peer::Local && link.status.as_ref().is_some_and(|it| it.is_retiring);
-        self.links.values().any(|link| link.peer == peer && !is_retiring(link))
+        self.links
+            .values()
+            .any(|link| link.peer == peer && !is_retiring(link) && !roles.is_outdated(link.began))
     }
 
-    /// Returns the link to the process that replaces this link's process, once it diverts the connections too.
+    pub(super) fn has_outdated_links(&self, roles: &AddressRoles) -> bool {
+        self.links.values().any(|link| roles.is_outdated(link.began))
+    }
+
+    /// Returns the link that replaces this one, once it diverts the connections too.
     pub(super) fn successor(&self, id: u64) -> Option<u64> {
         let peer = self.links.get(&id)?.peer;
         self.links

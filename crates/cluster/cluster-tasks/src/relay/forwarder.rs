@@ -2,6 +2,7 @@
 //! It sends the replies only while this node may answer for the address.
 
 use super::addresses::AddressRoles;
+use super::grants::Grants;
 use super::ice_checks::IceChecks;
 use super::link::{FlowChange, ForwarderStatus, Outbox, RelayMessage};
 use super::packet::TcpHeader;
@@ -11,7 +12,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_floating_ip::{ConnectionTuple, Flow, IceCheck};
-use twinsite_model::BootTime;
+use twinsite_model::{BootTime, NodeId};
 
 /// Time for which the clients of a lost carrier are remembered, in case this node gets the address. They time out earlier.
 const ORPHAN_TIME: Duration = Duration::from_secs(120);
@@ -36,9 +37,13 @@ pub trait RelayKernel: Send + Sync {
     fn repeat(&self, checks: Vec<IceCheck>);
 }
 
-#[derive(Default)]
 struct Link {
+    carrier: NodeId,
+    /// Time at which the connection was accepted; `None` for a link within this process.
+    began: Option<BootTime>,
+    grants: Arc<Grants>,
     outbox: Arc<Outbox>,
+    /// The carrier's list. Only the granted part has an effect, but this node may learn of a grant after the carrier.
     flows: BTreeMap<IpAddr, BTreeSet<ConnectionTuple>>,
     /// The version of the carrier's list; `None` before its first message.
     version: Option<u64>,
@@ -48,13 +53,26 @@ struct Link {
 impl Link {
     fn has(&self, flow: Flow) -> bool {
         self.flows.get(&flow.address).is_some_and(|tuples| tuples.contains(&flow.tuple))
+            && self.grants.allow_flow(self.carrier, flow)
+    }
+
+    fn granted_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.flows.keys().copied().filter(|address| self.grants.allow_address(self.carrier, *address))
+    }
+
+    fn granted_flows(&self) -> impl Iterator<Item = Flow> {
+        let lists = self.flows.iter();
+        let listed =
+            lists.flat_map(|(&address, tuples)| tuples.iter().map(move |&tuple| Flow { address, tuple }));
+        listed.filter(|flow| self.grants.allow_flow(self.carrier, *flow))
     }
 
     /// Tells the carrier if the status has changed.
     fn update_status(&mut self, roles: &AddressRoles) {
         let Some(confirmed) = self.version.filter(|_| roles.are_known()) else { return };
-        let held = self.flows.keys().copied().filter(|address| roles.holds(*address)).collect();
-        let status = Some(ForwarderStatus { confirmed, held, is_retiring: roles.is_retiring() });
+        let held = self.granted_addresses().filter(|address| roles.holds(*address)).collect();
+        let is_retiring = roles.is_retiring() || roles.is_outdated(self.began);
+        let status = Some(ForwarderStatus { confirmed, held, is_retiring });
         if self.sent != status {
             self.outbox.write(|message| message.status.clone_from(&status));
             self.sent = status;
@@ -107,24 +125,58 @@ impl Forwarder {
         self.links.values().any(|link| link.has(flow))
     }
 
-    pub(super) fn connect(&mut self) -> (u64, Arc<Outbox>) {
+    pub(super) fn has_outdated_links(&self) -> bool {
+        self.links.values().any(|link| self.roles.is_outdated(link.began))
+    }
+
+    pub(super) fn connect(&mut self, carrier: NodeId, began: Option<BootTime>) -> (u64, Arc<Outbox>) {
+        let (grants, outbox) = (self.roles.grants(), Arc::<Outbox>::default());
+        let link = Link {
+            carrier,
+            began,
+            grants,
+            outbox: Arc::clone(&outbox),
+            flows: BTreeMap::new(),
+            version: None,
+            sent: None,
+        };
         self.next_link += 1;
-        (self.next_link, Arc::clone(&self.links.entry(self.next_link).or_default().outbox))
+        self.links.insert(self.next_link, link);
+        (self.next_link, outbox)
     }
 
     /// Removes a link. Its clients will be reset, unless another link lists them.
     pub(super) fn disconnect(&mut self, id: u64, now: BootTime) {
-        let flows = self.links.remove(&id).into_iter().flat_map(|link| link.flows);
-        let flows =
-            flows.flat_map(|(address, tuples)| tuples.into_iter().map(move |tuple| Flow { address, tuple }));
-        let flows: Vec<_> = flows.filter(|flow| !self.diverts(*flow)).collect();
-        self.orphans.extend(flows.iter().map(|flow| (*flow, now)));
+        let link = self.links.remove(&id);
+        let lost = self.orphan(link.iter().flat_map(Link::granted_flows), now);
         if self.links.is_empty() {
             self.prepared.clear();
             self.kernel.release();
-        } else if let Err(error) = self.kernel.divert(&flows, false) {
+        } else if let Err(error) = self.kernel.divert(&lost, false) {
             tracing::error!(%error, "the packets of lost connections are still diverted");
         }
+    }
+
+    /// Records the connections that no link has any more, and returns them.
+    fn orphan(&mut self, flows: impl Iterator<Item = Flow>, now: BootTime) -> Vec<Flow> {
+        let lost: Vec<_> = flows.filter(|flow| !self.diverts(*flow)).collect();
+        self.orphans.extend(lost.iter().map(|flow| (*flow, now)));
+        lost
+    }
+
+    /// Applies changed grants to all links. A connection without a grant is reset.
+    fn follow_grants(&mut self, now: BootTime) -> io::Result<()> {
+        let grants = self.roles.grants();
+        if self.links.values().all(|link| Arc::ptr_eq(&link.grants, &grants)) {
+            return Ok(());
+        }
+        let before: BTreeSet<_> = self.links.values().flat_map(Link::granted_flows).collect();
+        self.links.values_mut().for_each(|link| link.grants = Arc::clone(&grants));
+        let is_gained = |flow: &Flow| self.prepared.contains(&flow.address) && !before.contains(flow);
+        let gained: Vec<_> = self.links.values().flat_map(Link::granted_flows).filter(is_gained).collect();
+        let lost = self.orphan(before.into_iter(), now);
+        self.kernel.divert(&lost, false)?;
+        self.kernel.divert(&gained, true)
     }
 
     /// Takes a client's packet from this host's kernel.
@@ -145,12 +197,15 @@ impl Forwarder {
 
     /// Takes a carrier's message. After an error the link must close.
     pub(super) fn receive(&mut self, id: u64, message: RelayMessage, now: BootTime) -> io::Result<()> {
+        self.follow_grants(now)?;
         self.apply(id, &message.changes, now)?;
         self.prepare_addresses()?;
-        for check in message.ice_checks.into_iter().filter(|check| self.roles.is_known(check.flow.address)) {
-            self.inherited_checks.insert(check, now);
-        }
         let Some(link) = self.links.get_mut(&id) else { return Ok(()) };
+        for check in message.ice_checks {
+            if self.roles.is_known(check.flow.address) && link.grants.allow_check(link.carrier, &check) {
+                self.inherited_checks.insert(check, now);
+            }
+        }
         link.version = message.version.or(link.version);
         for packet in &message.packets {
             let flow = TcpHeader::parse(packet).map(|header| header.as_reply());
@@ -175,6 +230,9 @@ impl Forwarder {
                 FlowChange::Added => tuples.insert(flow.tuple),
                 FlowChange::Closed | FlowChange::Aborted => tuples.remove(&flow.tuple),
             };
+            if !link.grants.allow_flow(link.carrier, *flow) {
+                continue;
+            }
             match change {
                 FlowChange::Aborted => self.orphans.insert(*flow, now),
                 FlowChange::Added | FlowChange::Closed => self.orphans.remove(flow),
@@ -191,13 +249,13 @@ impl Forwarder {
 
     /// Begins to divert each listed address for which this node is a candidate. A starting node learns that late.
     fn prepare_addresses(&mut self) -> io::Result<()> {
-        let lists = || self.links.values().flat_map(|link| &link.flows);
+        let listed = self.links.values().flat_map(Link::granted_addresses);
         let is_due = |address: &IpAddr| !self.prepared.contains(address) && self.roles.is_known(*address);
-        for address in lists().map(|(address, _)| *address).filter(is_due).collect::<BTreeSet<_>>() {
+        for address in listed.filter(is_due).collect::<BTreeSet<_>>() {
             self.kernel.prepare(address)?;
-            let tuples = lists().filter(|(listed, _)| **listed == address).flat_map(|(_, tuples)| tuples);
-            self.kernel
-                .divert(&tuples.map(|tuple| Flow { address, tuple: *tuple }).collect::<Vec<_>>(), true)?;
+            let flows =
+                self.links.values().flat_map(Link::granted_flows).filter(|flow| flow.address == address);
+            self.kernel.divert(&flows.collect::<Vec<_>>(), true)?;
             self.prepared.insert(address);
         }
         Ok(())
@@ -206,7 +264,7 @@ impl Forwarder {
     /// Updates the carriers, and resets the clients of lost connections at the addresses that this node holds.
     pub(super) fn tick(&mut self, now: BootTime) {
         // After an error, the next message of a link repeats this, and closes the link.
-        if self.prepare_addresses().is_ok() {
+        if self.follow_grants(now).and_then(|()| self.prepare_addresses()).is_ok() {
             self.links.values_mut().for_each(|link| link.update_status(&self.roles));
         }
         self.inherited_checks.expire(now);

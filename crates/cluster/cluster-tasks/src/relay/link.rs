@@ -44,7 +44,7 @@ pub struct ForwarderStatus {
     pub confirmed: u64,
     /// The addresses of that list which this node holds.
     pub held: BTreeSet<IpAddr>,
-    /// Whether a new process replaces this one. The carrier should link to that process instead.
+    /// Whether a new process or a new certificate replaces this one. The carrier should open a new link.
     pub is_retiring: bool,
 }
 

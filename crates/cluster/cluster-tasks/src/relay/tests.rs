@@ -3,7 +3,8 @@
 use super::addresses::{AddressRoles, Role};
 use super::carrier::{Carrier, KeptSocket, Peer};
 use super::forwarder::{Forwarder, RelayKernel};
-use super::link::{FlowChange, Outbox, RelayMessage};
+use super::grants::{AddressGrant, Grants};
+use super::link::{FlowChange, ForwarderStatus, Outbox, RelayMessage};
 use super::packet::{TcpHeader, model_packet};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -13,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use twinsite_floating_ip::{ConnectionTuple, Flow, IceCheck};
+use twinsite_model::spec::PortRange;
 use twinsite_model::{BootTime, NodeId};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -23,6 +25,33 @@ const ACK: u8 = 0x10;
 
 pub(super) fn flow(port: u16) -> Flow {
     Flow::new(([198, 51, 100, 9], port).into(), ([192, 0, 2, 1], 443).into())
+}
+
+const CARRIER: NodeId = NodeId(3);
+
+/// Returns the roles of a host whose address has these candidates, port 443, and media ports from 40000.
+fn roles(candidates: &[NodeId]) -> AddressRoles {
+    let roles = AddressRoles::default();
+    roles.set_grants(grants(candidates));
+    roles
+}
+
+fn grants(candidates: &[NodeId]) -> Grants {
+    let media_ports = vec![PortRange::new(40_000, 40_099).unwrap()];
+    let grant =
+        AddressGrant { candidates: candidates.iter().copied().collect(), ports: vec![443], media_ports };
+    Grants([(flow(1).address, grant)].into())
+}
+
+/// Returns a binding request to a port, with this many bytes of attributes.
+fn check(port: u16, attributes: u8) -> IceCheck {
+    let mut request = vec![0, 1, 0, attributes, 0x21, 0x12, 0xa4, 0x42];
+    request.resize(20 + usize::from(attributes), 0);
+    IceCheck { flow: to_port(port), request }
+}
+
+fn to_port(port: u16) -> Flow {
+    Flow { tuple: ConnectionTuple { port, ..flow(7).tuple }, ..flow(7) }
 }
 
 fn at(seconds: u64) -> BootTime {
@@ -114,9 +143,10 @@ impl Fixture {
     fn new() -> Self {
         let (mut carrier, socket) = (Carrier::default(), Arc::new(FakeSocket(true.into())));
         let hosts = [1, 2].map(|id| {
-            let (kernel, roles) = (Arc::new(FakeKernel::default()), AddressRoles::default());
+            let (kernel, roles) = (Arc::new(FakeKernel::default()), roles(&[CARRIER]));
             let mut forwarder = Forwarder::new(Arc::clone(&kernel) as _, roles.clone());
-            let (at_forwarder, at_carrier) = (forwarder.connect(), carrier.connect(Peer::Node(NodeId(id))));
+            let at_forwarder = forwarder.connect(CARRIER, Some(at(0)));
+            let at_carrier = carrier.connect(Peer::Node(NodeId(id)), Some(at(0)));
             let host = Host { kernel, roles, forwarder, at_forwarder, at_carrier };
             host.holds(id == 1);
             host
@@ -189,6 +219,78 @@ fn a_forwarder_sends_and_diverts_only_listed_connections_of_its_addresses() {
 }
 
 #[test]
+fn a_link_has_no_effect_at_another_port_or_for_a_node_that_is_no_candidate() {
+    for (node, flow, is_granted) in
+        [(CARRIER, to_port(443), true), (CARRIER, to_port(22), false), (NodeId(9), to_port(443), false)]
+    {
+        let Fixture { hosts: [mut host, _], .. } = Fixture::new();
+        let (id, _) = host.forwarder.connect(node, Some(at(0)));
+        let (changes, packets) = (vec![(flow, FlowChange::Added)], vec![model_packet(flow, true, ACK)]);
+        host.forwarder
+            .receive(id, RelayMessage { changes, packets, ..RelayMessage::default() }, at(0))
+            .unwrap();
+        let is_diverted = host.kernel.diverted.lock().contains(&flow);
+        let changes = vec![(flow, FlowChange::Aborted)];
+        host.forwarder.receive(id, RelayMessage { changes, ..RelayMessage::default() }, at(0)).unwrap();
+        host.forwarder.tick(at(0));
+        let effects = [
+            is_diverted,
+            host.kernel.sent.lock().contains(&flow),
+            host.kernel.reset.lock().contains(&flow.tuple),
+        ];
+        assert_eq!(effects, [is_granted; 3], "{node} {flow:?}");
+    }
+}
+
+#[test]
+fn only_real_checks_to_media_ports_are_repeated() {
+    let Fixture { hosts: [mut host, _], .. } = Fixture::new();
+    let noise = IceCheck { request: vec![7; 100], ..check(40_002, 0) };
+    let cut_off = IceCheck { request: check(40_003, 80).request[..60].to_vec(), ..check(40_003, 0) };
+    let ice_checks = vec![check(40_000, 236), check(5_353, 80), check(40_001, 240), noise, cut_off];
+    let (stranger, _) = host.forwarder.connect(NodeId(9), Some(at(0)));
+    for (id, ice_checks) in [(host.at_forwarder.0, ice_checks), (stranger, vec![check(40_004, 80)])] {
+        host.forwarder.receive(id, RelayMessage { ice_checks, ..RelayMessage::default() }, at(0)).unwrap();
+    }
+    host.forwarder.tick(at(0));
+    assert_eq!(*host.kernel.repeated.lock(), [check(40_000, 236)]);
+}
+
+#[test]
+fn an_open_link_loses_its_connections_with_its_grant() {
+    let mut fixture = Fixture::new();
+    fixture.hosts.iter().for_each(|host| host.roles.set_grants(grants(&[NodeId(1)])));
+    fixture.reply(ACK, 0);
+    fixture.exchange(0);
+    assert_eq!((fixture.sent(), fixture.is_diverted()), ([0; 2], [false; 2]));
+    assert_eq!(*fixture.hosts[0].kernel.reset.lock(), [flow(1).tuple]);
+}
+
+#[test]
+fn a_forwarder_cannot_attract_the_replies_of_another_address() {
+    let status = Some(ForwarderStatus { held: [flow(1).address].into(), ..ForwarderStatus::default() });
+    let message =
+        RelayMessage { status, packets: vec![model_packet(flow(1), false, ACK)], ..RelayMessage::default() };
+    for (node, count) in [(NodeId(1), 1), (NodeId(2), 0)] {
+        let mut message = message.clone();
+        grants(&[NodeId(1)]).restrict_forwarder(node, &mut message);
+        assert_eq!((message.status.unwrap().held.len(), message.packets.len()), (count, count));
+    }
+}
+
+#[test]
+fn a_renewal_at_either_end_asks_for_a_new_link() {
+    let (mut fixture, own) = (Fixture::new(), AddressRoles::default());
+    let linked = |fixture: &Fixture| [1, 2].map(|id| fixture.carrier.is_linked(Peer::Node(NodeId(id)), &own));
+    assert_eq!(linked(&fixture), [true; 2]);
+    fixture.hosts[0].roles.set_renewed(at(1));
+    fixture.exchange(1);
+    assert_eq!(linked(&fixture), [false, true]);
+    own.set_renewed(at(1));
+    assert_eq!((linked(&fixture), fixture.is_diverted()), ([false; 2], [true; 2]));
+}
+
+#[test]
 fn without_an_owner_the_socket_is_aborted_and_the_next_owner_resets_its_client() {
     let mut fixture = Fixture::new();
     fixture.hosts[0].holds(false);
@@ -253,7 +355,7 @@ fn a_syn_never_reaches_the_carriers_kernel_and_frees_only_a_closed_connection() 
 fn a_starting_node_confirms_only_what_it_diverts() {
     let (kernel, roles) = (Arc::new(FakeKernel::default()), AddressRoles::default());
     let mut forwarder = Forwarder::new(Arc::clone(&kernel) as _, roles.clone());
-    let (id, outbox) = forwarder.connect();
+    let (id, outbox) = forwarder.connect(CARRIER, Some(at(0)));
     let list = RelayMessage {
         changes: vec![(flow(1), FlowChange::Added)],
         version: Some(1),
@@ -262,6 +364,7 @@ fn a_starting_node_confirms_only_what_it_diverts() {
     forwarder.receive(id, list, at(0)).unwrap();
     assert_eq!(outbox.take().status, None);
     roles.set(flow(1).address, Role::Leased(Weak::new()));
+    roles.set_grants(grants(&[CARRIER]));
     forwarder.tick(at(1));
     assert_eq!((outbox.take().status.map(|it| it.confirmed), kernel.diverted.lock().len()), (Some(1), 1));
 }
@@ -271,7 +374,7 @@ fn a_starting_node_confirms_only_what_it_diverts() {
 fn checks_are_repeated_once_and_only_when_their_address_has_arrived() {
     let mut fixture = Fixture::new();
     let repeated = |fixture: &Fixture| fixture.hosts.each_ref().map(|host| host.kernel.repeated.lock().len());
-    let checks = [IceCheck { flow: flow(7), request: vec![1] }];
+    let checks = [check(40_000, 80)];
     fixture.hosts[0].roles.set(flow(1).address, Role::Routed { is_confirmed_here: false });
     fixture.carrier.send_ice_checks(&checks);
     fixture.exchange(0);

@@ -2,7 +2,6 @@
 #![allow(clippy::disallowed_methods, reason = "the real transport: real sockets have real time")]
 
 use super::identity::PeerIdentity;
-use super::small_segments::SmallSegmentConnector;
 use super::tls::PeerTls;
 use super::{GENERATION, MESSAGE_BYTES_MAX, PIECE_BYTES_MAX};
 use crate::pb::{self, install_snapshot_request::Part, raft_service_client::RaftServiceClient};
@@ -19,13 +18,9 @@ use twinsite_model::{ClusterName, Generation};
 
 /// A connection without any response for this long is re-established, because TCP may wait much longer after a partition.
 const STALE_AFTER: Duration = Duration::from_secs(1);
-/// Timeout for establishing a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Initial and maximum back-off after a failed connection. It doubles with each failure.
 const BACK_OFF_FIRST: Duration = Duration::from_millis(10);
 const BACK_OFF_LAST: Duration = Duration::from_millis(200);
-/// Interval and timeout of the keep-alive pings.
-const KEEP_ALIVE: Duration = Duration::from_secs(1);
 
 /// Dials peers over gRPC.
 #[derive(Clone)]
@@ -87,16 +82,12 @@ impl GrpcTransport {
             tokio::net::lookup_host(&to.address).await.map_err(|error| unreachable(error.to_string()))?;
         let address = addresses.next().ok_or_else(|| unreachable("no such host".to_owned()))?;
         let address = self.dial.resolve(address);
-        let scheme = if self.tls.is_some() { "https" } else { "http" };
-        let mut endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
-            .map_err(|error| unreachable(error.to_string()))?
-            .http2_keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_timeout(KEEP_ALIVE);
-        if let Some(tls) = &self.tls {
-            let expected = PeerIdentity { cluster: self.cluster.clone(), node: to.node };
-            endpoint = tls.secure(endpoint, expected).map_err(|error| unreachable(error.to_string()))?;
-        }
-        Ok(endpoint.connect_with_connector_lazy(SmallSegmentConnector { address, timeout: CONNECT_TIMEOUT }))
+        let Some(tls) = &self.tls else {
+            let endpoint = Endpoint::from_shared(format!("http://{address}"));
+            return Ok(endpoint.map_err(|error| unreachable(error.to_string()))?.connect_lazy());
+        };
+        let expected = PeerIdentity { cluster: self.cluster.clone(), node: to.node };
+        tls.channel(address, expected).map_err(|error| unreachable(error.to_string()))
     }
 
     /// Updates the connection state from the result of a call.

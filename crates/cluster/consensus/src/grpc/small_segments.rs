@@ -4,17 +4,11 @@
 //! does, so the next election would end the quorum. Either end's limit applies to both directions of a connection.
 #![allow(clippy::disallowed_methods, reason = "the real transport: real sockets have real time")]
 
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
-use hyper_util::rt::TokioIo;
 use socket2::SockRef;
 use std::io;
 use std::net::SocketAddr;
-use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tonic::codegen::Service;
-use tonic::transport::Uri;
 
 /// Maximum segment size, in bytes. The packets fit into 1,280 bytes, the smallest MTU that IPv6 allows.
 const SEGMENT_BYTES_MAX: u32 = 1_220;
@@ -42,32 +36,12 @@ fn socket(address: SocketAddr, bytes_max: u32) -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
-/// Opens the connections of a gRPC channel with small segments.
-#[derive(Debug, Clone, Copy)]
-pub struct SmallSegmentConnector {
-    /// The server.
-    pub address: SocketAddr,
-    /// Timeout for the TCP handshake. tonic's own timeout would include the TLS handshake.
-    pub timeout: Duration,
-}
-
-impl Service<Uri> for SmallSegmentConnector {
-    type Response = TokioIo<TcpStream>;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<Self::Response>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _: Uri) -> Self::Future {
-        let Self { address, timeout } = *self;
-        async move {
-            let connecting = connect_with_segment_size(address, SEGMENT_BYTES_MAX);
-            Ok(TokioIo::new(tokio::time::timeout(timeout, connecting).await??))
-        }
-        .boxed()
-    }
+/// Connects with small segments. The timeout covers only the TCP handshake, unlike tonic's own.
+pub(super) async fn connect_with_small_segments(
+    address: SocketAddr,
+    timeout: Duration,
+) -> io::Result<TcpStream> {
+    tokio::time::timeout(timeout, connect_with_segment_size(address, SEGMENT_BYTES_MAX)).await?
 }
 
 #[cfg(test)]
@@ -86,9 +60,8 @@ mod tests {
         let client = TcpStream::connect(address).await.unwrap();
         assert!(!is_small(&client) && !is_small(&ordinary.accept().await.unwrap().0));
 
-        let mut connector = SmallSegmentConnector { address, timeout: Duration::from_secs(10) };
-        let client = connector.call(Uri::default()).await.unwrap();
-        assert!(is_small(client.inner()) && is_small(&ordinary.accept().await.unwrap().0));
+        let client = connect_with_small_segments(address, Duration::from_secs(10)).await.unwrap();
+        assert!(is_small(&client) && is_small(&ordinary.accept().await.unwrap().0));
 
         let limited = listen_with_small_segments(any_port).unwrap();
         let client = TcpStream::connect(limited.local_addr().unwrap()).await.unwrap();

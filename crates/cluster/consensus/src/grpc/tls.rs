@@ -2,15 +2,24 @@
 
 use super::certificate_clock::CertificateClock;
 use super::identity::PeerIdentity;
+use super::small_segments::connect_with_small_segments;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use std::net::SocketAddr;
 use std::sync::Arc;
-use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity, ServerTlsConfig};
+use std::time::Duration;
+use tonic::transport::{Certificate, Channel, Identity, ServerTlsConfig};
+use twinsite_membership::{MemberConnector, MembershipCheck};
+
+/// Timeout for establishing a TCP connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval and timeout of the keep-alive pings.
+const KEEP_ALIVE: Duration = Duration::from_secs(1);
 
 /// Reason why key material is unusable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -28,7 +37,9 @@ pub enum TlsError {
 pub struct PeerTls {
     authority: Certificate,
     roots: Arc<RootCertStore>,
-    own: Identity,
+    certificate: Arc<[u8]>,
+    key: Arc<[u8]>,
+    membership: MembershipCheck,
 }
 
 impl PeerTls {
@@ -45,30 +56,53 @@ impl PeerTls {
         Ok(Self {
             authority: Certificate::from_pem(authority),
             roots: Arc::new(roots),
-            own: Identity::from_pem(certificate, key),
+            certificate: certificate.into(),
+            key: key.into(),
+            membership: MembershipCheck::default(),
         })
     }
 
     /// Returns the TLS configuration for the server of [`super::service`]. Clients must present a certificate
     /// from the same authority.
     pub fn server(&self) -> ServerTlsConfig {
-        ServerTlsConfig::new().identity(self.own.clone()).client_ca_root(self.authority.clone())
+        let own = Identity::from_pem(&self.certificate, &self.key);
+        ServerTlsConfig::new().identity(own).client_ca_root(self.authority.clone())
     }
 
-    /// Configures TLS for a connection to a peer. The peer's certificate must come from the same authority
-    /// and name exactly that peer. The address is not checked, because addresses are translated and can
-    /// change.
-    pub fn secure(&self, endpoint: Endpoint, expected: PeerIdentity) -> Result<Endpoint, TlsError> {
-        let config = ClientTlsConfig::new().identity(self.own.clone()).domain_name("peer.twinsite.invalid");
-        endpoint
-            .tls_config_with_verifier(config, self.verifier(expected))
-            .map_err(|error| TlsError::Own(error.to_string()))
+    /// Returns these settings with a check of each peer's membership. Without it, no peer counts as excluded.
+    #[must_use]
+    pub fn checking(self, membership: MembershipCheck) -> Self {
+        Self { membership, ..self }
     }
 
-    /// Returns the check of [`Self::secure`], for a connection without gRPC.
-    pub fn verifier(&self, expected: PeerIdentity) -> Arc<dyn ServerCertVerifier> {
-        let algorithms = twinsite_connector::crypto_provider().signature_verification_algorithms;
-        Arc::new(PeerVerifier { roots: Arc::clone(&self.roots), algorithms, expected })
+    /// Returns a connector for an application protocol. The peer's certificate must come from the same authority,
+    /// and name exactly that peer. The address is not checked, because addresses are translated and can change.
+    pub fn connector(&self, expected: PeerIdentity, protocol: &[u8]) -> Result<MemberConnector, TlsError> {
+        let own = |error: &dyn std::fmt::Display| TlsError::Own(error.to_string());
+        let provider = twinsite_connector::crypto_provider();
+        let algorithms = provider.signature_verification_algorithms;
+        let verifier = PeerVerifier { roots: Arc::clone(&self.roots), algorithms, expected };
+        let chain = CertificateDer::pem_slice_iter(&self.certificate).collect::<Result<Vec<_>, _>>();
+        let key = PrivateKeyDer::from_pem_slice(&self.key).map_err(|error| own(&error))?;
+        let mut config = ClientConfig::builder_with_details(Arc::new(provider), Arc::new(CertificateClock))
+            .with_safe_default_protocol_versions()
+            .map_err(|error| own(&error))?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier))
+            .with_client_auth_cert(chain.map_err(|error| own(&error))?, key)
+            .map_err(|error| own(&error))?;
+        config.alpn_protocols = vec![protocol.to_vec()];
+        let name = ServerName::try_from("peer.twinsite.invalid").map_err(|error| own(&error))?;
+        Ok(MemberConnector::new(Arc::new(config), name, self.membership.clone()))
+    }
+
+    /// Returns a gRPC channel to a peer. It connects on demand, on the current runtime.
+    pub fn channel(&self, address: SocketAddr, expected: PeerIdentity) -> Result<Channel, TlsError> {
+        let endpoint =
+            MemberConnector::endpoint(address).map_err(|error| TlsError::Own(error.to_string()))?;
+        let endpoint = endpoint.http2_keep_alive_interval(KEEP_ALIVE).keep_alive_timeout(KEEP_ALIVE);
+        let dial = move || connect_with_small_segments(address, CONNECT_TIMEOUT);
+        Ok(self.connector(expected, b"h2")?.channel(&endpoint, dial))
     }
 }
 

@@ -42,7 +42,7 @@ impl StoreBuilder<Types<TokioRuntime>, LogStore, StateMachine, TempDir> for Buil
         let directory = TempDir::new().unwrap();
         let disk: Arc<dyn Disk> = Arc::new(open(directory.path()).unwrap());
         let contents = disk.load().unwrap();
-        let published = Arc::new(StateBroadcast::new(16));
+        let published = Arc::new(StateBroadcast::new(16, twinsite_membership::MembershipCheck::default()));
         let log = LogStore::new(Arc::clone(&disk), Arc::clone(&published), &contents).unwrap();
         let machine = StateMachine::new(published, disk, None, Format::NEWEST).unwrap();
         Ok((directory, log, machine))

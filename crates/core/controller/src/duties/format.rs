@@ -10,13 +10,17 @@ pub(crate) fn upgrade(view: &View<'_>) -> Option<(Subject, Command)> {
     (format > view.state.format).then_some((Subject::Format, Command::RaiseFormat { format }))
 }
 
-/// Returns the newest format that every member and this program can read.
+/// Returns the newest format that this program and every member that has started can read.
 fn common_format(view: &View<'_>, newest: Format) -> Option<Format> {
     if DisabledRules::for_thread().has(DisabledRule::FormatRaisedTooEarly) {
         return Some(newest);
     }
-    let incarnations = view.spec.nodes.iter().map(|node| view.state.nodes.get(&node.id));
-    let common =
-        incarnations.map(|recorded| recorded.map_or(Format::FIRST, |recorded| recorded.format_max)).min()?;
-    Some(common.min(newest))
+    let common = view.state.nodes.values().map(|recorded| recorded.format_max).min()?.min(newest);
+    if common <= view.state.format {
+        return None;
+    }
+    // A running member may have an older program, so it gets the time to report, and to be recorded.
+    let mut unrecorded = view.spec.nodes.iter().filter(|node| !view.state.nodes.contains_key(&node.id));
+    let are_absent = unrecorded.all(|node| view.settled() && view.fresh_report(node.id).is_none());
+    (are_absent && view.state.members_read(common)).then_some(common)
 }

@@ -40,6 +40,12 @@ pub(crate) fn order_alarms(view: &View<'_>) -> Vec<Alarm> {
     alarms.collect()
 }
 
+/// Whether the cluster has TLS ports, and no certificate for them. Each node judges its certificate files itself.
+pub(crate) fn are_missing(view: &View<'_>) -> bool {
+    let has_ordered = view.state.acme.certificates.values().any(|record| record.is_available(view.wall()));
+    view.spec.acme.is_some() && view.spec.certificates.is_empty() && !has_ordered && view.spec.speaks_tls()
+}
+
 /// Returns the start of the day of the earliest expiry, if that renewal is due.
 fn first_day(ends: impl Iterator<Item = WallTime>, now: WallTime) -> Option<WallTime> {
     let first = ends.min().filter(|first| first.since(now) <= RENEWAL_DUE)?;

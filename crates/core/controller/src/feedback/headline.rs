@@ -2,7 +2,7 @@
 
 use super::explanation::Forecast;
 use super::notice::{Alarm, Drift};
-use super::{alarms, explain};
+use super::{alarms, certificates, explain};
 use crate::evidence::grade::{self, Impact};
 use crate::evidence::view::View;
 use std::collections::BTreeSet;
@@ -15,6 +15,8 @@ pub struct Summary {
     pub headline: Headline,
     /// The candidates that are impaired or dead, with the address and the cause.
     pub unable: Vec<(FloatingIpName, NodeId, String)>,
+    /// Whether the TLS ports have no certificate.
+    pub lacks_certificate: bool,
 }
 
 /// The most important fact about the cluster.
@@ -23,6 +25,8 @@ pub enum Headline {
     /// Clients do not get the service at this address.
     NotServed(FloatingIpName),
     Moving(FloatingIpName, NodeId),
+    /// Every TLS handshake fails.
+    NoCertificate,
     /// Users notice this alarm.
     Alarm(Alarm),
     /// Many probes of this address fail.
@@ -55,7 +59,7 @@ pub enum Severity {
 impl Headline {
     pub const fn severity(&self) -> Severity {
         match self {
-            Self::NotServed(_) | Self::Alarm(_) | Self::Lossy(_) => Severity::Critical,
+            Self::NotServed(_) | Self::NoCertificate | Self::Alarm(_) | Self::Lossy(_) => Severity::Critical,
             Self::Moving(..) | Self::NoFailover | Self::Problems(_) => Severity::Warning,
             Self::Unconfirmed => Severity::Unknown,
             Self::Ready | Self::Healthy => Severity::Good,
@@ -69,7 +73,11 @@ pub(crate) fn summary(view: &View<'_>, me: NodeId) -> Summary {
             .candidates(ip)
             .filter_map(move |node| Some((ip.name.clone(), node.id, grade::fault(view, ip, node.id)?.why)))
     });
-    Summary { headline: headline(view, me), unable: unable.collect() }
+    Summary {
+        headline: headline(view, me),
+        unable: unable.collect(),
+        lacks_certificate: certificates::are_missing(view),
+    }
 }
 
 fn headline(view: &View<'_>, me: NodeId) -> Headline {
@@ -78,6 +86,7 @@ fn headline(view: &View<'_>, me: NodeId) -> Headline {
     let worst = settled.map(|ip| (grade::impact(view, ip), &ip.name)).min_by_key(|(impact, _)| *impact);
     match (worst, ips.iter().find_map(|ip| view.operation(&ip.name))) {
         (Some((Impact::NotServed, ip)), _) => return Headline::NotServed(ip.clone()),
+        _ if certificates::are_missing(view) => return Headline::NoCertificate,
         (Some((Impact::PortSilent(port), ip)), _) => {
             return Headline::Alarm(Alarm::Drift { ip: ip.clone(), what: Drift::PortSilent { port } });
         }

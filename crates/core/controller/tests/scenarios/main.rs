@@ -9,6 +9,7 @@ mod clock;
 mod cluster;
 mod drills;
 mod explanations;
+mod format;
 mod leader_change;
 mod lease_rules;
 mod maintenance;

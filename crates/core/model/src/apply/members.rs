@@ -62,21 +62,38 @@ impl State {
             Event::CertificateWithdrawn { serial: serial.clone(), by: by.to_owned(), reason: reason.clone() };
         let withdrawal = Withdrawal { since: now, by: by.to_owned(), reason };
         self.withdrawn_certificates.insert(serial.clone(), withdrawal);
+        self.expose_secrets();
         Ok((Effect::Done, vec![event]))
+    }
+
+    /// Makes the cluster replace the secrets that an excluded node knew. The state does not know the holder of a
+    /// serial number, so every withdrawal counts. A client's next connection then needs a full handshake.
+    pub(super) fn expose_secrets(&mut self) {
+        if self.format >= Format::EXCLUSIONS {
+            self.ticket_keys.clear();
+            self.acme.accounts.values_mut().for_each(|account| account.is_key_exposed = true);
+        }
     }
 }
 
 impl State {
+    /// Whether the members allow a format. From [`Format::EXCLUSIONS`] on, only those count that have started.
+    /// They must be a majority of the voters, because a late member may have an older program, and stop.
+    pub fn members_read(&self, format: Format) -> bool {
+        let Some(spec) = &self.spec else { return false };
+        let reads = |node: &NodeSpec| self.nodes.get(&node.id).map(|recorded| recorded.format_max >= format);
+        let voters = spec.nodes.iter().filter(|node| node.kind.votes());
+        let has_majority = 2 * voters.clone().filter_map(reads).count() > voters.count();
+        spec.nodes.iter().all(|node| reads(node).unwrap_or(format >= Format::EXCLUSIONS && has_majority))
+    }
+
     pub(super) fn raise_format(&mut self, format: Format) -> HandlerResult {
         if format <= self.format {
             return Ok((Effect::Unchanged, Vec::new()));
         }
-        let spec = self.spec.as_ref().ok_or(Refusal::NoSpec)?;
-        let all_read = spec
-            .nodes
-            .iter()
-            .all(|node| self.nodes.get(&node.id).is_some_and(|recorded| recorded.format_max >= format));
-        if !all_read && !DisabledRules::for_thread().has(DisabledRule::FormatRaisedTooEarly) {
+        self.spec.as_ref().ok_or(Refusal::NoSpec)?;
+        if !self.members_read(format) && !DisabledRules::for_thread().has(DisabledRule::FormatRaisedTooEarly)
+        {
             return Err(Refusal::FormatUnsupported(format));
         }
         self.format = format;

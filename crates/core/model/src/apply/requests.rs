@@ -48,7 +48,8 @@ impl State {
         let required = proposal.required_format();
         // The first specification is exempt, because the format can only be raised once the members are known.
         let first = self.spec.is_none() && matches!(proposal.command, Command::ApplySpec { .. });
-        if required > self.format && !first {
+        let raises = matches!(proposal.command, Command::RaiseFormat { format } if format == required);
+        if required > self.format && !first && !raises {
             return Some(Err(Refusal::FormatTooNew(required)));
         }
         if let Some(expected) = proposal.expected_revision.filter(|expected| *expected != self.revision) {

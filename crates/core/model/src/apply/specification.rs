@@ -254,6 +254,7 @@ impl State {
             usable(&known, &spec.without_orphans())?;
         }
         self.retired_nodes.insert(node);
+        self.expose_secrets();
         if let Some(retired) = known.node(node).filter(|_| self.format >= Format::RECORDS) {
             self.retired_names.insert(node, retired.name.clone());
         }

@@ -55,6 +55,7 @@ fn states() -> Vec<(&'static str, State)> {
         ("state-scale", samples::state_of_format_13()),
         ("state-corrected-clock", samples::state_with_corrected_clock()),
         ("state-records", samples::state_with_records()),
+        ("state-exposed-account", samples::state_with_exposed_account()),
     ]
 }
 

@@ -87,7 +87,11 @@ fn record() -> Arc<ManagedCertificate> {
 }
 
 fn account() -> AcmeAccount {
-    AcmeAccount { url: "https://ca.example/account/1".to_owned(), key: KeyId::new(&[4; 32]) }
+    AcmeAccount {
+        url: "https://ca.example/account/1".to_owned(),
+        key: KeyId::new(&[4; 32]),
+        is_key_exposed: false,
+    }
 }
 
 fn addresses() -> BTreeSet<IpAddr> {

@@ -56,6 +56,14 @@ pub(crate) fn state_with_records() -> State {
     state
 }
 
+/// A state after a withdrawal in [`Format::EXCLUSIONS`].
+pub(crate) fn state_with_exposed_account() -> State {
+    let mut state = State { format: Format::EXCLUSIONS, ..state_with_records() };
+    assert!(!state.acme.accounts.is_empty());
+    state.acme.accounts.values_mut().for_each(|account| account.is_key_exposed = true);
+    state
+}
+
 /// The commands that [`Format::RECORDS`] added.
 pub(crate) fn commands_of_format_16() -> [(&'static str, Command); 2] {
     let mut spec = spec();

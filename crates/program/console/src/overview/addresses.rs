@@ -61,6 +61,9 @@ fn served(view: &ClusterView<'_>, ip: &v1::FloatingIpState) -> Fact {
     {
         return Severity::Critical.of(format!("No: {}", unable.why));
     }
+    if truth.is_some_and(|truth| truth.lacks_certificate) {
+        return Severity::Critical.of("Not by HTTPS: there is no certificate");
+    }
     let reached = probes.iter().filter(|probe| probe.node.is_some() && probe.node == owner).count();
     let Some(miss) = probes.iter().find(|probe| probe.node.is_none() || probe.node != owner) else {
         return match (reached, owner) {

@@ -88,6 +88,13 @@ fn silent_probes_outrank_a_healthy_owner() {
 }
 
 #[test]
+fn a_tls_port_without_a_certificate_is_not_shown_as_served() {
+    let mut leader = view(2, 2, 1);
+    leader.response.health.as_mut().unwrap().truths[0].lacks_certificate = true;
+    assert_eq!(overview([Ok(leader)]).addresses[0].served.severity, Severity::Critical);
+}
+
+#[test]
 fn a_broken_owner_is_not_shown_as_serving() {
     let mut leader = view(2, 2, 1);
     let unable =

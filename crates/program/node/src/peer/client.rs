@@ -17,14 +17,14 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tonic::service::interceptor::InterceptedService;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 use twinsite_api::ApiError;
 use twinsite_cluster_tasks::{
     ConnectionSync, PermitGrant, ReleaseAck, ReportAck, SyncMessage, urgent_runtime,
 };
 use twinsite_consensus::LogIndex;
-use twinsite_consensus::grpc::{PeerIdentity, PeerTls, SmallSegmentConnector};
+use twinsite_consensus::grpc::{PeerIdentity, PeerTls};
 use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
 use twinsite_model::dial::DialMap;
 use twinsite_model::{
@@ -32,11 +32,6 @@ use twinsite_model::{
     encoding,
 };
 use twinsite_rooms::{Gossip, RoomPin};
-
-/// Timeout for establishing a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Keep-alive interval and timeout.
-const KEEP_ALIVE: Duration = Duration::from_secs(1);
 
 /// Time without any response after which a connection is replaced, because TCP may wait for minutes after a
 /// partition. One timed-out call is not enough: many callers give up long before a response could arrive.
@@ -354,21 +349,13 @@ impl PeerClient {
         if let Some(channel) = connection.channel_for_call(Instant::now()) {
             return Ok(channel);
         }
-        let address = self.0.dial.resolve(address);
-        let refused = |why: String| PeerError::Refused { node: to, why };
-        let endpoint = Endpoint::from_shared(format!("https://{address}"))
-            .map_err(|error| refused(error.to_string()))?
-            .http2_keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_timeout(KEEP_ALIVE);
         // Accept only the expected node's certificate, regardless of which process listens at the address.
         let expected = PeerIdentity { cluster: self.0.cluster.clone(), node: to };
-        let endpoint =
-            self.0.tls.load().secure(endpoint, expected).map_err(|error| refused(error.to_string()))?;
         // A connection's task runs on the runtime in which the connection is created.
         let runtime = if lane == CallPriority::Urgent { urgent_runtime() } else { Handle::current() };
         let _entered = runtime.enter();
-        let channel =
-            endpoint.connect_with_connector_lazy(SmallSegmentConnector { address, timeout: CONNECT_TIMEOUT });
+        let channel = self.0.tls.load().channel(self.0.dial.resolve(address), expected);
+        let channel = channel.map_err(|error| PeerError::Refused { node: to, why: error.to_string() })?;
         connection.channel = Some(channel.clone());
         Ok(channel)
     }
@@ -512,7 +499,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_prolonged_silence_replaces_a_connection() {
-        let channel = Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
+        let channel = tonic::transport::Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
         let mut connection = Connection { channel: Some(channel), ..Connection::default() };
         let began = Instant::now();
         for millis in [0, 20, 100, 500] {

@@ -26,8 +26,8 @@ use twinsite_consensus::{LogIndex, ReadError, TokioRuntime, TransferError};
 use twinsite_controller::report::report_interval;
 use twinsite_controller::{NodeReport, OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
 use twinsite_model::{
-    ClusterSpec, DrillId, FloatingIpName, Format, MoveRequest, NodeId, NodeName, OperationId, Refusal,
-    Revision, RoomKey, State, UpstreamName, Verdict,
+    CertificateSerial, ClusterSpec, DrillId, FloatingIpName, Format, MoveRequest, NodeId, NodeName,
+    OperationId, Refusal, Revision, RoomKey, State, UpstreamName, Verdict,
 };
 use twinsite_node_config::config::NodeConfig;
 use voters::Voters;
@@ -325,6 +325,20 @@ impl ApiBackend for NodeBackend {
     async fn certificates(&self) -> Result<v1::ListCertificatesResponse, ApiError> {
         self.require_leader()?;
         Ok(self.list_certificates().await)
+    }
+
+    fn exclusions(&self) -> v1::ListExclusionsResponse {
+        self.list_exclusions()
+    }
+
+    async fn withdraw_certificate(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        serial: CertificateSerial,
+        reason: String,
+    ) -> Result<Revision, ApiError> {
+        self.withdraw(caller, mutation, serial, reason).await
     }
 
     async fn install_certificate(

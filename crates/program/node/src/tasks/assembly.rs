@@ -107,6 +107,7 @@ pub(super) async fn run_until_stopped(
         super::known_spec::keep_stored(loaded.node.clone(), shared.raft.clone(), shared.quorum.clone())
             .boxed(),
     );
+    tasks.spawn(super::exclusions::keep_stored(data.clone(), shared.raft.membership_check().clone()).boxed());
     let redis = start_redis(&loaded, &shared, &mut tasks, &stop);
     tasks.spawn(
         supervisor.permanent("the task that writes the rules for media", media.clone().run(stop.clone())),
@@ -171,11 +172,7 @@ pub(super) async fn run_until_stopped(
     tasks.spawn(preflight.run(stop.clone()).boxed());
     // Supervised, because a stale finding could move an address.
     tasks.spawn(supervisor.permanent("the monitor of the paths", path_monitor.run(stop.clone())));
-    let rotating = super::traffic::ticket_keys::rotate(
-        shared.raft.clone(),
-        shared.controller_task.clone(),
-        stop.clone(),
-    );
+    let rotating = super::traffic::ticket_keys::rotate(Arc::clone(&shared), stop.clone());
     tasks.spawn(supervisor.permanent("the rotation of session ticket keys", rotating));
     let conflicts = founding::report_conflicts(Arc::clone(&shared), stop.clone());
     tasks.spawn(supervisor.permanent("the report of other histories", conflicts));

@@ -43,7 +43,7 @@ pub(super) async fn commit(shared: &NodeShared, command: Command) -> Result<Revi
     }
 }
 
-/// Waits until this node has applied all commands that were committed before the call.
+/// Waits until this node has applied all commands that were committed before the call. An excluded node keeps waiting.
 pub(super) async fn catch_up(shared: &NodeShared) {
     loop {
         let index = match leader(shared) {
@@ -53,6 +53,7 @@ pub(super) async fn catch_up(shared: &NodeShared) {
         };
         if let Some(index) = index
             && shared.raft.wait_applied(index, ATTEMPT_TIMEOUT).await.is_ok()
+            && !shared.credentials.is_excluded()
         {
             return;
         }

@@ -118,7 +118,7 @@ async fn run_node(
     let peers = crate::peer::PeerClient::new(
         loaded.me.id,
         &loaded.spec,
-        credentials.now().peer_tls()?,
+        credentials.peer_tls()?,
         loaded.node.dial.clone(),
     );
     peers.identify_with(&raft);

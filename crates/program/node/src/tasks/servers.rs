@@ -34,6 +34,7 @@ use twinsite_announce::AnnounceEndpoint;
 use twinsite_api::WatchHub;
 use twinsite_cluster_tasks::{PeerRequestHandler, urgent_runtime};
 use twinsite_consensus::grpc::{PeerCheck, listen_with_small_segments, service};
+use twinsite_model::Principal;
 use twinsite_node_config::config::HostConfig;
 
 /// Keep-alive interval and timeout.
@@ -177,8 +178,9 @@ fn unless_relayed(
     if session.alpn_protocol() != Some(RELAY_PROTOCOL) {
         return Some(stream);
     }
-    if let Some(relay) = relay.filter(|_| callers.may_own(session.peer_certificates().unwrap_or_default())) {
-        relay.accept(stream);
+    let carrier = callers.caller(session.peer_certificates().unwrap_or_default());
+    if let (Some(relay), Ok(Principal::Node(carrier))) = (relay, carrier) {
+        relay.accept(stream, carrier);
     }
     None
 }

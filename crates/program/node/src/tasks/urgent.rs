@@ -82,6 +82,7 @@ pub(super) async fn prepare_consensus(
     let (cluster, dial) = (loaded.spec.cluster.clone(), loaded.node.dial.clone());
     let transport = RenewableTransport::new(cluster, dial, credentials)?;
     let mut options = RaftOptions::new(loaded.spec.cluster.clone(), loaded.me.id, configured_timing(loaded));
+    options.membership = credentials.membership().clone();
     options.bias = bias(loaded);
     options.founding = loaded.node.bootstrap.then(|| FoundingPlan::of(&loaded.spec));
     // The preparation computes for up to 200 ms. At real-time priority it would stall every other process of

@@ -6,6 +6,7 @@ pub(crate) mod kinds;
 pub(crate) mod maintenance;
 pub(crate) mod obstacles;
 mod partial_failures;
+mod withdrawal;
 
 use super::pending::{FaultRepair, RESTART_MAX, Replacement};
 use super::run_seed::SimulationRun;
@@ -108,6 +109,7 @@ impl SimulationRun {
                 self.nodes[node].format = Format::NEWEST;
                 self.nodes[node].end();
             }
+            ClusterFault::Withdrawal => self.withdraw(node),
             ClusterFault::FlippedBit => self.flip_a_bit(node),
             ClusterFault::TouchedFile => self.touch_file(),
             ClusterFault::Obstacle(obstacle) => self.obstruct(node, obstacle),
@@ -371,6 +373,7 @@ impl SimulationRun {
                 self.managed.iter_mut().for_each(|managed| managed.start(node));
             }
             FaultRepair::Start | FaultRepair::StartRedis => {}
+            FaultRepair::Renew => self.net.renew(id),
             FaultRepair::Serve => self.nodes[node].kernel.obstruct(None),
             FaultRepair::ThawRedis => self.managed.iter().for_each(|managed| managed.thaw(node)),
             FaultRepair::Thaw => self.nodes[node].freeze(false),
@@ -412,6 +415,7 @@ const fn name(injected_fault: ClusterFault) -> Option<&'static str> {
         ClusterFault::ProviderAway => "providers that nobody reached",
         ClusterFault::MovedByHand => return None, // counted in `moved_by_hand`, which has other callers too
         ClusterFault::Upgrade => "upgrades",
+        ClusterFault::Withdrawal => "withdrawals",
         ClusterFault::FlippedBit => "flipped bits",
         ClusterFault::TouchedFile => "announced files that were touched",
         ClusterFault::Obstacle(obstacle) => obstacle.name(),

@@ -21,6 +21,7 @@ pub(super) enum FaultRepair {
     StartRedis,
     ThawRedis,
     Serve,
+    Renew,
 }
 
 /// The result of a client or operator request, queued by its task for the simulation loop.

@@ -220,6 +220,12 @@ impl Plan {
             let mut apart = fastrand::Rng::with_seed(random.get_seed().rotate_left(23));
             let mut plan = Self::draw(random, true);
             RedisImpairment::add_bad_copies_to(&mut plan, &mut apart);
+            if apart.u32(..3) == 0 {
+                plan.fault_kinds.push(ClusterFault::Withdrawal);
+                plan.lasting = plan
+                    .lasting
+                    .map(|fault| if apart.u32(..4) == 0 { ClusterFault::Withdrawal } else { fault });
+            }
             return plan;
         };
         if let Some(failure) = PartialFailure::exposing(mistake) {
@@ -283,6 +289,10 @@ impl Plan {
             }
             _ => plan,
         }
+    }
+
+    pub(super) fn has_fault(&self, fault: ClusterFault) -> bool {
+        self.fault_kinds.contains(&fault)
     }
 
     /// Whether a provider routes an address.

@@ -5,7 +5,7 @@ use crate::violation::Violation;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// All event counters. Each must be non-zero over two hundred seeds.
-pub(super) const COUNTED: [&str; 125] = [
+pub(super) const COUNTED: [&str; 127] = [
     "faults in the drain of a handover",
     "faults in the fence of a handover",
     "faults while a handover is observed",
@@ -123,6 +123,8 @@ pub(super) const COUNTED: [&str; 125] = [
     "transfers that failed",
     "transfers that were not tried",
     "upgrades",
+    "withdrawals",
+    "withdrawn nodes that all others refused",
     "upstreams that changed",
     "wall clocks that were set",
     "wishes carried out",

@@ -34,7 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_consensus::{ElectionBias, FoundingPlan, RaftOptions, RaftStopReason};
 use twinsite_model::spec::NodeKind;
-use twinsite_model::{Format, NodeId, ProviderCallOutcome};
+use twinsite_model::{CertificateSerial, Format, Generation, NodeId, ProviderCallOutcome, Revision};
 
 /// Duration of the fault phase.
 const STORMY: TrueTime = 20_000 * MS;
@@ -77,6 +77,8 @@ pub(super) struct SimulationRun {
     /// Whether the founder has lost its disk before the first specification was committed.
     pub(super) has_restarted_founding: bool,
     pub(super) ids: u64,
+    /// For each withdrawn certificate, the last entry that its node may learn.
+    pub(super) last_shared: BTreeMap<CertificateSerial, (Generation, Revision)>,
     /// Number of faults and operator requests so far, and the subset that is enabled.
     events: u64,
     only: Option<BTreeSet<u64>>,
@@ -174,6 +176,7 @@ impl SimulationRun {
             replacing: false,
             has_restarted_founding: false,
             ids,
+            last_shared: BTreeMap::new(),
             events: 0,
             only: run.only.clone(),
         }
@@ -313,6 +316,7 @@ impl SimulationRun {
             }
             self.check_liveness();
             self.check_headline();
+            self.check_withdrawals();
         }
     }
 
@@ -394,6 +398,7 @@ impl SimulationRun {
         if self.is_witness(id) {
             options.bias = ElectionBias::Reluctant;
         }
+        self.net.check_with(id, options.membership.clone());
         self.note(|| format!("{id} starts"));
         let (sight, pace, mistake) = (self.sight.clone(), self.plan.pace, self.mistake);
         let (watches, provider, meetings) =
@@ -474,11 +479,12 @@ impl SimulationRun {
         }
     }
 
-    /// Checks that a node did not stop because it cannot decode a log entry.
+    /// Checks that a node did not stop because it cannot decode a log entry. Only a late member may have to.
     fn check_stop(&mut self, node: usize) {
         let (id, node) = (self.nodes[node].id, &self.nodes[node]);
         let stopped = node.peek(|raft| raft.status().borrow().stopped.clone()).flatten();
-        if let Some(RaftStopReason::Undecodable { why, .. }) = stopped {
+        let is_recorded = self.oracle.recorded.contains(&id);
+        if let Some(RaftStopReason::Undecodable { why, .. }) = stopped.filter(|_| is_recorded) {
             self.oracle.report(Rule::Readable, Executor::now(), format!("{id}: {why}"));
         }
     }
@@ -504,6 +510,7 @@ impl SimulationRun {
             self.resume_machine(node);
             self.nodes[node].freeze(false);
             self.nodes[node].kernel.obstruct(None);
+            self.net.renew(self.nodes[node].id);
             Executor::change_clock(self.nodes[node].machine, |clock, _| clock.set_wall_error(0));
             let health = self.plan.disk;
             self.nodes[node].disk.set_health(|present| *present = health);

@@ -58,9 +58,9 @@ impl MockState {
         });
         let body = match resource {
             "directory" => {
-                json!({ "newNonce": url("nonce"), "newAccount": url("new-account"), "newOrder": url("new-order") })
+                json!({ "newNonce": url("nonce"), "newAccount": url("new-account"), "newOrder": url("new-order"), "keyChange": url("key-change") })
             }
-            "nonce" | "new-account" | "account" => json!({ "status": "valid" }),
+            "nonce" | "new-account" | "account" | "key-change" => json!({ "status": "valid" }),
             "new-order" | "order" => {
                 json!({ "status": "pending", "authorizations": [url("authorization")], "finalize": url("finalize") })
             }

@@ -23,7 +23,7 @@ impl MemoryCluster {
         this
     }
 
-    fn apply(&self, command: Command) -> Result<Revision, CommitRefusal> {
+    pub(super) fn apply(&self, command: Command) -> Result<Revision, CommitRefusal> {
         let mut state = self.state.lock();
         let index = state.revision.0 + 1;
         let applied = state.apply(index, &Proposal::by_controller(self.now(), command));

@@ -1,10 +1,11 @@
-//! Completes a forced recovery.
+//! Completes a forced recovery or a restore.
 
 use super::{MembershipReconciler, ReconcileError};
 use crate::leader::recovery::pending_recovery;
 use crate::runtime::NodeRuntime;
 use twinsite_controller::{OperatorAction, OperatorRequest};
-use twinsite_model::{Command, MoveKind, MoveRequest, MoveTarget};
+use twinsite_model::certificates::WITHDRAWN_MAX;
+use twinsite_model::{Command, Format, MoveKind, MoveRequest, MoveTarget};
 
 impl<M: NodeRuntime> MembershipReconciler<M> {
     /// Raises the generation and retires the lost nodes. If an operator attested that they are powered off,
@@ -36,6 +37,24 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
         }
         for node in left.retire {
             self.propose(Command::RetireNode { node }).await?;
+        }
+        Ok(())
+    }
+
+    /// Commits the exclusions that this node has from a backup, so that later members learn of them.
+    pub(super) async fn record_exclusions(&self) -> Result<(), ReconcileError> {
+        let (known, state) = (self.raft.membership_check().exclusions(), self.raft.state());
+        for node in known.removed.keys().copied().filter(|node| !state.retired_nodes.contains(node)) {
+            self.propose(Command::RetireNode { node }).await?;
+        }
+        // A full list must not block the rest of the leader's duties.
+        let room = WITHDRAWN_MAX.saturating_sub(state.withdrawn_certificates.len());
+        let missing =
+            known.withdrawn.iter().filter(|(serial, _)| !state.withdrawn_certificates.contains_key(serial));
+        for (serial, withdrawal) in missing.take(room).filter(|_| state.format >= Format::AVAILABILITY) {
+            let command =
+                Command::WithdrawCertificate { serial: serial.clone(), reason: withdrawal.reason.clone() };
+            self.propose_as(withdrawal.by.clone(), command).await?;
         }
         Ok(())
     }

@@ -35,7 +35,12 @@ impl RelayDialer for LaggingOwner {
         }
         let (own, mut far) = RelayChannel::pair();
         let (delayed, receiver) = tokio::sync::mpsc::channel(1);
-        tokio::spawn(self.0.clone().serve::<TokioRuntime>(RelayChannel { sender: far.sender, receiver }));
+        let channel = RelayChannel { sender: far.sender, receiver };
+        tokio::spawn(self.0.clone().serve::<TokioRuntime>(
+            channel,
+            NodeId(1),
+            Some(TokioRuntime::boot_now()),
+        ));
         tokio::spawn(async move {
             while let Some(message) = far.receiver.recv().await {
                 sleep(LAG).await;
@@ -50,12 +55,12 @@ impl RelayDialer for LaggingOwner {
 async fn finish(has_late_client: bool, timeout: Duration) -> (Duration, bool) {
     let spec = include_str!("../../../../../../deploy/example/cluster.toml");
     let mut spec = twinsite_model::spec::from_toml(spec).unwrap();
-    spec.floating_ips[0].address = flow(1).address;
+    (spec.floating_ips[0].address, spec.floating_ips[0].ports) = (flow(1).address, vec![flow(1).tuple.port]);
     let (ip, sockets) = (&spec.floating_ips[0], Arc::new(NewSockets::default()));
     let [owner, next] = [1, 2].map(|id| {
         let relay = Relay::new(NodeId(id), Arc::new(FakeKernel::default()), Arc::clone(&sockets) as _);
         relay.0.roles.set(ip.address, Role::Leased(Weak::new()));
-        relay.0.roles.set_candidates(&spec);
+        relay.configure(&spec);
         *relay.0.timeout.lock() = Duration::from_hours(1);
         relay
     });

@@ -138,3 +138,35 @@ fn only_the_cluster_may_leave_a_server_without_its_node() {
     assert!(spec::successor_from_toml(&text, Some(&samples::spec())).is_err(), "a misspelt name");
     assert_eq!(spec::successor_from_toml(&text, Some(&lost)).unwrap().without_orphans(), samples::spec());
 }
+
+#[test]
+fn a_format_needs_only_the_members_that_have_started_if_they_are_a_majority() {
+    let raise = |started: &[(u64, Format)], format: Format| {
+        let mut cluster = Cluster::new();
+        cluster.state.nodes.retain(|node, _| started.iter().any(|(id, _)| *id == node.0));
+        for (node, format_max) in started {
+            cluster.state.nodes.get_mut(&NodeId(*node)).unwrap().format_max = *format_max;
+        }
+        cluster.propose(Command::RaiseFormat { format }).result.is_ok()
+    };
+    let (new, old) = (Format::EXCLUSIONS, Format::RECORDS);
+    assert!(raise(&[(1, new), (2, new), (3, new)], new));
+    assert!(!raise(&[(1, new), (2, new)], new), "the others are needed for a quorum");
+    assert!(!raise(&[(1, new), (2, new), (3, new), (4, old)], new));
+    assert!(!raise(&[(1, new), (2, new), (3, new)], old), "an older program refuses this entry");
+}
+
+#[test]
+fn an_exclusion_exposes_the_shared_secrets_from_its_format_on() {
+    let withdraw = Command::WithdrawCertificate { serial: "b7".parse().unwrap(), reason: String::new() };
+    for command in [withdraw, Command::RetireNode { node: NodeId(4) }] {
+        for format in [Format::RECORDS, Format::EXCLUSIONS] {
+            let mut cluster = Cluster::new();
+            (cluster.state.format, cluster.state.acme) = (format, samples::state_with_acme().acme);
+            cluster.done(Command::RotateTicketKey { secret: crate::TicketSecret::new([1; 32]) });
+            cluster.done(command.clone());
+            let is_exposed = cluster.state.acme.accounts.values().any(|account| account.is_key_exposed);
+            assert_eq!([cluster.state.ticket_keys.is_empty(), is_exposed], [format == Format::EXCLUSIONS; 2]);
+        }
+    }
+}

@@ -1,15 +1,16 @@
 //! `twinsite credentials withdraw`. The cluster knows only the certificates of its nodes; its folder lists the others.
 
 use super::certificates_arguments::WithdrawArguments;
+use super::remains::NodeRemains;
 use crate::bootstrap::ClusterFolder;
 use crate::client_file::{ClientFile, client};
-use crate::commands::connect::{agreed_spec, client_file};
+use crate::commands::connect::{client_file, stored_spec};
 use crate::error::{CliError, Exit};
 use crate::output;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::path::Path;
-use twinsite_api::v1;
+use twinsite_api::{Client, v1};
 use twinsite_model::{CertificateSerial, ClusterSpec, NodeId, Principal};
 use twinsite_node_config::certificate_status::CertificateStatus;
 use twinsite_node_config::live_credentials;
@@ -21,8 +22,10 @@ pub(super) async fn run(arguments: &WithdrawArguments) -> Result<Exit, CliError>
         None => ClientFile::find(named)?,
     };
     let client = client(&file)?;
-    let (cluster, spec) = (client.certificates().await?, agreed_spec(&client).await?);
-    let known = KnownCertificates::collect(cluster, &spec, &file, arguments.folder.as_deref())?;
+    let (cluster, before) = (client.certificates().await?, client.state().await?);
+    let spec = stored_spec(before.state.as_ref().map_or("", |state| &state.spec_json))?;
+    let folder = find_folder(arguments.folder.as_deref(), &file)?;
+    let known = KnownCertificates::collect(cluster, &spec, &file, folder.as_ref())?;
     let serials = known.select(&arguments.target, arguments.force)?;
     let mut revision = 0;
     for serial in &serials {
@@ -36,21 +39,50 @@ pub(super) async fn run(arguments: &WithdrawArguments) -> Result<Exit, CliError>
             })?;
         }
     }
+    record_exclusions(&client, folder.as_ref()).await;
     for (serial, holder) in known.remaining(&serials) {
         anstream::eprintln!("warning: {holder} also has the certificate {serial}, which is not withdrawn");
     }
+    let cut_off = known.cut_off(&serials);
+    let remains = cut_off.as_ref().map(|(node, name)| NodeRemains::of(&before, &spec, *node, name));
     if arguments.client.json {
         let describe = |serial: &CertificateSerial| json!({ "serial": serial.as_str(), "holder": known.holders.get(serial) });
         let withdrawn: Vec<_> = serials.iter().map(describe).collect();
-        output::json(&json!({ "revision": revision, "withdrawn": withdrawn }))?;
+        let remains = remains.as_ref().map(NodeRemains::json);
+        output::json(&json!({ "revision": revision, "withdrawn": withdrawn, "remains": remains }))?;
+    } else if let Some(((node, name), remains)) = cut_off.zip(remains) {
+        if spec.node(node).is_some() {
+            output::line(&format!(
+                "{name} is cut off, and counts as a failed member until you run `twinsite members remove {name}`"
+            ))?;
+        }
+        remains.print()?;
     }
     Ok(Exit::Done)
+}
+
+/// Makes this client file refuse the cluster's exclusions, and adds them to the folder for a restore.
+pub(super) async fn record_exclusions(client: &Client, folder: Option<&ClusterFolder>) {
+    let recorded = match (client.exclusions().await, folder) {
+        (_, None) => Ok(()),
+        (Ok(exclusions), Some(folder)) => {
+            folder.record_exclusions(&exclusions).map_err(|error| error.to_string())
+        }
+        (Err(error), Some(_)) => Err(error.to_string()),
+    };
+    if let Err(error) = recorded {
+        anstream::eprintln!(
+            "warning: the cluster's folder has not recorded this ({error}); run `twinsite backup`"
+        );
+    }
 }
 
 /// The certificates of the nodes, of the caller, and of the cluster folder.
 struct KnownCertificates {
     /// The holder of each, such as `node gra-1` or `operator ada`.
     holders: BTreeMap<CertificateSerial, String>,
+    /// The node of each certificate that has one.
+    nodes: BTreeMap<CertificateSerial, NodeId>,
     own: Option<CertificateSerial>,
     cluster: v1::ListCertificatesResponse,
     has_folder: bool,
@@ -61,15 +93,14 @@ impl KnownCertificates {
         cluster: v1::ListCertificatesResponse,
         spec: &ClusterSpec,
         file: &ClientFile,
-        folder: Option<&Path>,
+        folder: Option<&ClusterFolder>,
     ) -> Result<Self, CliError> {
         let credentials = live_credentials::of_command(&file.tls)?;
-        let folder = find_folder(folder, &file.tls.cert, credentials.cert())?;
         let own = CertificateStatus::of(&credentials).ok();
         let node_holder = |id| Principal::Node(id).to_string();
         let mut all: Vec<_> =
             cluster.nodes.iter().map(|node| (node.serial.clone(), node_holder(NodeId(node.node)))).collect();
-        if let Some(folder) = &folder {
+        if let Some(folder) = folder {
             all.extend(folder.issued(spec)?.into_iter().map(|issued| (issued.serial, issued.holder)));
         }
         if let Some(own) = &own
@@ -77,16 +108,35 @@ impl KnownCertificates {
         {
             all.push((own.serial.to_string(), holder.to_string()));
         }
-        let holders = all.into_iter().filter_map(|(serial, holder)| {
-            let node = spec.nodes.iter().find(|node| node_holder(node.id) == holder);
-            Some((serial.parse().ok()?, node.map_or(holder, |node| format!("node {}", node.name))))
-        });
-        Ok(Self {
-            holders: holders.collect(),
-            own: own.map(|own| own.serial),
-            cluster,
-            has_folder: folder.is_some(),
-        })
+        let members = spec.nodes.iter().map(|node| (node.id, node.name.as_str()));
+        let removed = cluster.removed.iter().map(|node| (NodeId(node.node), node.node_name.as_str()));
+        let names: Vec<_> = members.chain(removed).collect();
+        let (mut holders, mut nodes) = (BTreeMap::new(), BTreeMap::new());
+        for (serial, holder) in
+            all.into_iter().filter_map(|(serial, it)| Some((serial.parse::<CertificateSerial>().ok()?, it)))
+        {
+            let node = names.iter().find(|(id, _)| node_holder(*id) == holder);
+            nodes.extend(node.map(|(id, _)| (serial.clone(), *id)));
+            let named = node.filter(|(_, name)| !name.is_empty()).map(|(_, name)| format!("node {name}"));
+            holders.insert(serial, named.unwrap_or(holder));
+        }
+        Ok(Self { holders, nodes, own: own.map(|own| own.serial), cluster, has_folder: folder.is_some() })
+    }
+
+    fn is_removed(&self, serial: &CertificateSerial) -> bool {
+        self.nodes.get(serial).is_some_and(|node| self.cluster.removed.iter().any(|it| it.node == node.0))
+    }
+
+    /// Returns the node that loses its access, with its name. A node that reports with another certificate keeps it.
+    fn cut_off(&self, serials: &[CertificateSerial]) -> Option<(NodeId, &str)> {
+        let keeps_access = |node: NodeId| {
+            let mut reports = self.cluster.nodes.iter().filter(|it| it.node == node.0);
+            reports.any(|it| serials.iter().all(|serial| serial.as_str() != it.serial))
+        };
+        let of_nodes = serials
+            .iter()
+            .filter_map(|serial| Some((*self.nodes.get(serial)?, name(self.holders.get(serial)?))));
+        of_nodes.filter(|(node, _)| !keeps_access(*node)).max()
     }
 
     /// Returns the certificates to withdraw. The caller's own comes last, because no call succeeds after it.
@@ -101,12 +151,23 @@ impl KnownCertificates {
         if !force
             && let Some(node) = nodes.find(|node| serials.iter().any(|serial| serial.as_str() == node.serial))
         {
+            // After a replacement, two nodes have had this name.
+            let former: Vec<_> =
+                serials.iter().filter(|it| self.is_removed(it)).map(CertificateSerial::as_str).collect();
+            let former = if former.is_empty() {
+                String::new()
+            } else {
+                format!("; the removed node of this name has {}", former.join(" and "))
+            };
             return Err(CliError::Refused(format!(
-                "{0} uses this certificate now and would be cut off: run `twinsite credentials renew {0}` and then withdraw {1}, or use --force",
+                "{0} uses this certificate now and would be cut off: run `twinsite credentials renew {0}` and then withdraw {1}, or use --force{former}",
                 node.node_name, node.serial
             )));
         }
-        serials.sort_by_key(|serial| Some(serial) == self.own.as_ref());
+        // The certificate in use comes first, because the node would learn the secrets that follow another withdrawal.
+        let is_in_use =
+            |serial: &CertificateSerial| self.cluster.nodes.iter().any(|it| it.serial == serial.as_str());
+        serials.sort_by_key(|serial| (Some(serial) == self.own.as_ref(), !is_in_use(serial)));
         Ok(serials)
     }
 
@@ -148,11 +209,12 @@ fn name(holder: &str) -> &str {
 }
 
 /// Finds the folder that issued the caller's certificate. Another cluster's folder would give wrong serial numbers.
-fn find_folder(
+pub(super) fn find_folder(
     named: Option<&Path>,
-    path: &Path,
-    certificate: &[u8],
+    file: &ClientFile,
 ) -> Result<Option<ClusterFolder>, CliError> {
+    let credentials = live_credentials::of_command(&file.tls)?;
+    let (path, certificate) = (&file.tls.cert, credentials.cert());
     let open = |root: &Path| Some(ClusterFolder::at(root)).filter(|folder| folder.has_signed(certificate));
     let Some(root) = named else {
         return Ok(path.ancestors().skip(1).chain([Path::new("meet")]).find_map(open));

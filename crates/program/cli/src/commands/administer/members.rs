@@ -1,10 +1,13 @@
 //! `twinsite members`: lists, adds, removes and replaces members.
 
+use super::certificates_withdraw::{find_folder, record_exclusions};
 use super::new_hosts::{add_at_site, put_node, replace};
+use super::remains::NodeRemains;
 use super::retire::{ASK_EVERY, retire};
+use crate::client_file::{ClientFile, client};
 use crate::commands::arguments::QueryArguments;
 use crate::commands::confirm::confirm;
-use crate::commands::connect::connect;
+use crate::commands::connect::{connect, stored_spec};
 use crate::commands::inspect::quorum::read;
 use crate::commands::operate::maintenance_arguments::{AddArguments, MembersCommand, RemoveArguments};
 use crate::commands::outcome::{done, node_id};
@@ -25,30 +28,49 @@ const MOVE_MAX: Duration = Duration::from_secs(30);
 
 /// `twinsite members remove`.
 pub(crate) async fn remove(arguments: &RemoveArguments) -> Result<Exit, CliError> {
-    let client = connect(&arguments.client)?;
-    let node = node_id(&client, &arguments.node).await?;
-    let owned = owned_by(&client, node).await?;
-    if !owned.is_empty() {
-        let question = format!(
-            "{0} owns {1}, which will move to another node. Remove {0} permanently?",
-            arguments.node,
-            owned.join(", ")
-        );
+    let (file, name) = (ClientFile::find(arguments.client.client.as_deref())?, &arguments.node);
+    let client = client(&file)?;
+    let node = node_id(&client, name).await?;
+    let mut remains = remains_of(&client, node, name).await?;
+    if let Some(question) = removal_question(name, &remains) {
         confirm(&question, arguments.yes)?;
-        for ip in &owned {
+    }
+    if !remains.owned.is_empty() {
+        for ip in &remains.owned {
             move_away(&client, ip).await;
         }
+        remains = remains_of(&client, node, name).await?;
     }
-    let revision = retire(&client, node, &arguments.node).await?;
-    done(&arguments.client, revision, &format!("{} is removed; its id never comes back", arguments.node))
+    let revision = retire(&client, node, name).await?;
+    record_exclusions(&client, find_folder(None, &file)?.as_ref()).await;
+    if arguments.client.json {
+        output::json(&json!({ "revision": revision.0, "remains": remains.json() }))?;
+    } else {
+        output::line(&format!("{name} is removed; its id never comes back"))?;
+        remains.print()?;
+    }
+    Ok(Exit::Done)
 }
 
-/// Names of the floating IPs that a node owns.
-async fn owned_by(client: &Client, node: NodeId) -> Result<Vec<String>, CliError> {
-    let state = client.state().await?.state.unwrap_or_default();
-    let owned =
-        state.floating_ips.iter().filter(|ip| ip.owner.as_ref().is_some_and(|owner| owner.node == node.0));
-    Ok(owned.map(|ip| ip.name.clone()).collect())
+async fn remains_of(client: &Client, node: NodeId, name: &str) -> Result<NodeRemains, CliError> {
+    let response = client.state().await?;
+    let spec = stored_spec(response.state.as_ref().map_or("", |state| &state.spec_json))?;
+    Ok(NodeRemains::of(&response, &spec, node, name))
+}
+
+/// Returns the question before a removal that clients would notice.
+fn removal_question(name: &str, remains: &NodeRemains) -> Option<String> {
+    let effect = match remains.carried.filter(|count| *count > 0) {
+        _ if !remains.owned.is_empty() => format!(
+            "owns {}, which will move to another node. Its connections will be reset; `twinsite switchover` and `twinsite members wait {name}` avoid that",
+            remains.owned.join(", ")
+        ),
+        Some(count) => format!(
+            "carries {count} connections, which will be reset; `twinsite members wait {name}` avoids that"
+        ),
+        None => return None,
+    };
+    Some(format!("{name} {effect}. Remove {name} permanently?"))
 }
 
 /// Switches an address over to another node, so that removing its owner interrupts no client. This is best effort: a refused

@@ -5,7 +5,7 @@
 //! its addresses in its data directory, and removes only their rules.
 
 use super::preflight::eligible_ips;
-use crate::tasks::removed::is_removed;
+use crate::tasks::exclusions::is_removed;
 use crate::tasks::shared::NodeShared;
 use std::collections::BTreeSet;
 use std::io;

@@ -20,7 +20,8 @@ use tokio_rustls::server::TlsStream;
 use twinsite_cluster_tasks::{Relay, RelayKernel, can_keep};
 use twinsite_consensus::TokioRuntime;
 use twinsite_floating_ip::{IceCheckReader, boot_now};
-use twinsite_model::{ClusterSpec, State};
+use twinsite_membership::{CheckedStream, credential};
+use twinsite_model::{ClusterSpec, NodeId, State};
 use twinsite_node_config::config::HostConfig;
 use twinsite_node_config::live_credentials::LiveCredentials;
 use twinsite_proxy::Proxy;
@@ -34,6 +35,8 @@ const FORWARDING_POLL: Duration = Duration::from_secs(1);
 const CHECKS_POLL: Duration = Duration::from_millis(50);
 /// Time for the last packets of closed connections.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for new links after a renewal. The caller waits 1.5 s for the whole installation.
+const RENEWAL_TIMEOUT: Duration = Duration::from_millis(800);
 const FLUSH_POLL: Duration = Duration::from_millis(10);
 
 /// Clones share the relay.
@@ -47,6 +50,7 @@ pub(crate) struct HostRelay {
     pub(crate) obstacle: Option<Arc<str>>,
     /// The connections of earlier processes of this node, by their PID.
     pub(crate) predecessors: Arc<Mutex<BTreeMap<u32, u32>>>,
+    pub(crate) credentials: LiveCredentials,
     spec: Arc<ArcSwap<ClusterSpec>>,
     runtime: Handle,
 }
@@ -76,11 +80,31 @@ impl HostRelay {
         let sockets = Arc::new(ProxySockets { proxy: proxy.clone(), kernel: Arc::clone(&kernel) });
         let relay = Relay::new(loaded.me.id, Arc::clone(&kernel) as Arc<dyn RelayKernel>, sockets);
         let spec = Arc::new(ArcSwap::from_pointee(loaded.spec.clone()));
-        let dialer = PeerDialer { spec: Arc::clone(&spec), credentials, dial: loaded.node.dial.clone() };
+        let dialer = PeerDialer {
+            spec: Arc::clone(&spec),
+            credentials: credentials.clone(),
+            dial: loaded.node.dial.clone(),
+        };
+        relay.configure(&loaded.spec);
+        let (renewing, mut renewals) = (relay.clone(), credentials.subscribe());
+        runtime.spawn(async move {
+            while renewals.changed().await.is_ok() {
+                renewing.renew_links(boot_now());
+            }
+        });
         runtime.spawn(relay.clone().run::<TokioRuntime>(Arc::new(dialer)));
         runtime.spawn(kernel.read_packets(relay.clone()));
         let limit = loaded.node.keep_connections.0;
-        Self { relay, proxy, limit, obstacle, predecessors: Arc::default(), spec, runtime: runtime.clone() }
+        Self {
+            relay,
+            proxy,
+            limit,
+            obstacle,
+            predecessors: Arc::default(),
+            credentials,
+            spec,
+            runtime: runtime.clone(),
+        }
     }
 
     pub(crate) const fn is_enabled(&self) -> bool {
@@ -89,6 +113,7 @@ impl HostRelay {
 
     pub(crate) fn configure(&self, spec: &ClusterSpec) {
         self.spec.store(Arc::new(spec.clone()));
+        self.relay.configure(spec);
     }
 
     pub(in crate::tasks) fn follow(&self, state: &State, shared: &NodeShared) {
@@ -103,17 +128,33 @@ impl HostRelay {
         self.predecessors.lock().values().fold(own, |sum, count| sum.saturating_add(*count))
     }
 
-    /// Forwards for the carrier at the other end of an authorised connection.
-    pub(crate) fn accept(&self, mut stream: TlsStream<AdmittedConnection>) {
-        if !self.is_enabled() {
-            return;
-        }
-        let relay = self.relay.clone();
+    /// Forwards for the carrier at the other end of a connection, until it is excluded.
+    pub(crate) fn accept(&self, mut stream: TlsStream<AdmittedConnection>, carrier: NodeId) {
+        let (connection, session) = stream.get_ref();
+        let (began, peer) =
+            (connection.accepted_at, credential(session.peer_certificates().unwrap_or_default()));
+        let Some(peer) = peer.filter(|_| self.is_enabled()) else { return };
+        let (relay, check) = (self.relay.clone(), self.credentials.membership().clone());
         self.runtime.spawn(async move {
-            if stream.get_mut().0.register_here().and_then(prefer_latency).is_ok() {
-                relay.serve::<TokioRuntime>(relay_stream::channel(stream)).await;
+            if stream.get_mut().0.register_here().and_then(prefer_latency).is_ok()
+                && let Ok(stream) = CheckedStream::new(stream, peer, &check)
+            {
+                relay.serve::<TokioRuntime>(relay_stream::channel(stream), carrier, Some(began)).await;
             }
         });
+    }
+
+    /// Waits briefly until no link of this host has the former certificate, because a withdrawal may follow a renewal.
+    pub(crate) async fn wait_for_renewed_links(&self) {
+        // The links of former processes are unknown here, so these get the whole time.
+        let has_predecessors = !self.predecessors.lock().is_empty();
+        self.relay.renew_links(boot_now());
+        let renewed = async {
+            while has_predecessors || self.relay.has_outdated_links() {
+                tokio::time::sleep(FLUSH_POLL).await;
+            }
+        };
+        let _late = tokio::time::timeout(RENEWAL_TIMEOUT, renewed).await;
     }
 
     /// Closes the kept connections that exceed the time limit, unless their address is back here. Never returns.

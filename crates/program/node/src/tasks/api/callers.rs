@@ -6,8 +6,7 @@ use rustls_pki_types::CertificateDer;
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
 use twinsite_api::{ApiError, ErrorReason};
-use twinsite_model::{ClusterName, NodeId, Principal, State};
-use twinsite_node_config::certificate_status::serial;
+use twinsite_model::{ClusterName, Exclusion, Principal};
 use twinsite_node_config::identity::caller;
 
 /// A gRPC port of a node.
@@ -32,21 +31,12 @@ impl CallerAuthoriser {
 
     /// Returns the principal of the caller's certificate, if it may call the public API.
     pub(crate) fn caller(&self, certificates: &[CertificateDer<'_>]) -> Result<Principal, ApiError> {
-        not_withdrawn(&self.raft.state(), certificates)?;
-        let holder = caller(&self.cluster, certificates)?;
-        not_removed(&holder, |node| self.raft.is_retired(node))?;
-        Ok(holder)
-    }
-
-    /// Whether the caller is a member that may own addresses.
-    pub(crate) fn may_own(&self, certificates: &[CertificateDer<'_>]) -> bool {
-        let Ok(Principal::Node(node)) = self.caller(certificates) else { return false };
-        self.raft
-            .state()
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.node(node))
-            .is_some_and(|node| node.kind.may_own())
+        self.raft.membership_check().check_chain(certificates).map_err(denied)?;
+        match caller(&self.cluster, certificates)? {
+            // It is excluded only when it has left the Raft membership, but its rights end before that.
+            Principal::Node(node) if self.raft.is_retired(node) => Err(denied(Exclusion::Removed(node))),
+            holder => Ok(holder),
+        }
     }
 
     /// Checks every call to one port. Both ports use this one type, so that the server is compiled once.
@@ -56,76 +46,21 @@ impl CallerAuthoriser {
                 return Ok(request); // the routes check HTTP/JSON calls before their bodies, and answer in that form
             }
             let certificates = request.peer_certs().unwrap_or_default();
-            let valid = not_withdrawn(&self.raft.state(), &certificates);
-            match port {
-                Port::Peer => valid.map_err(|error| Status::permission_denied(error.message))?,
-                Port::Api => {
-                    valid?;
-                    // Health and reflection accept any certificate of the authority.
-                    if let Ok(holder) = caller(&self.cluster, &certificates) {
-                        not_removed(&holder, |node| self.raft.is_retired(node))?;
-                    }
-                }
+            match (port, self.raft.membership_check().check_chain(&certificates)) {
+                (_, Ok(())) | (Port::Peer, Err(Exclusion::Removed(_))) => Ok(request),
+                (Port::Peer, Err(exclusion)) => Err(Status::permission_denied(exclusion.to_string())),
+                (Port::Api, Err(exclusion)) => Err(denied(exclusion).into()),
             }
-            Ok(request)
         }
     }
 }
 
-fn not_withdrawn(state: &State, certificates: &[CertificateDer<'_>]) -> Result<(), ApiError> {
-    if state.withdrawn_certificates.is_empty() {
-        return Ok(()); // fast path: the usual case, and every peer message passes here
-    }
-    let Some(serial) = certificates.first().and_then(serial) else { return Ok(()) };
-    let Some(withdrawal) = state.withdrawn_certificates.get(&serial) else { return Ok(()) };
-    let problem = format!(
-        "certificate {serial} was withdrawn by {}: run `twinsite credentials issue` on the host that has the cluster's folder to issue a new one",
-        withdrawal.by
-    );
-    Err(ApiError::new(ErrorReason::PermissionDenied, problem))
-}
-
-fn not_removed(holder: &Principal, is_removed: impl Fn(NodeId) -> bool) -> Result<(), ApiError> {
-    match holder {
-        Principal::Node(node) if is_removed(*node) => {
-            let problem =
-                format!("node {node} was removed from the cluster: its certificate is no longer accepted");
-            Err(ApiError::new(ErrorReason::PermissionDenied, problem))
+fn denied(exclusion: Exclusion) -> ApiError {
+    let consequence = match exclusion {
+        Exclusion::Withdrawn { .. } => {
+            "run `twinsite credentials issue` on the host that has the cluster's folder to issue a new one"
         }
-        _ => Ok(()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use rustls_pki_types::pem::PemObject;
-    use twinsite_model::{PersonName, Role, WallTime, Withdrawal};
-    use twinsite_pki::CertificateAuthority;
-
-    #[test]
-    fn withdrawal_affects_only_that_certificate() {
-        let authority = CertificateAuthority::new(&ClusterName::new("meet").unwrap()).unwrap();
-        let certificate = || {
-            let ada = authority.person(Role::Admin, &PersonName::new("ada").unwrap()).unwrap();
-            CertificateDer::from_pem_slice(ada.certificate.as_bytes()).unwrap()
-        };
-        let (stolen, new) = (certificate(), certificate());
-        let mut state = State::default();
-        assert_eq!(not_withdrawn(&state, std::slice::from_ref(&stolen)), Ok(()));
-        let withdrawal = Withdrawal { since: WallTime(1), by: "admin bob".to_owned(), reason: String::new() };
-        state.withdrawn_certificates.insert(serial(&stolen).unwrap(), withdrawal);
-        assert_eq!(not_withdrawn(&state, &[new]), Ok(()));
-        let refused = not_withdrawn(&state, &[stolen]).unwrap_err();
-        assert_eq!(refused.reason, ErrorReason::PermissionDenied);
-        assert!(refused.message.contains("withdrawn by admin bob"), "{refused}");
-    }
-
-    #[test]
-    fn the_public_api_rejects_a_removed_node() {
-        let is_removed = |node| node == NodeId(6);
-        assert_eq!(not_removed(&Principal::Node(NodeId(5)), is_removed), Ok(()));
-        let refused = not_removed(&Principal::Node(NodeId(6)), is_removed).unwrap_err();
-        assert!(refused.message.contains("node 6 was removed"), "{refused}");
-    }
+        Exclusion::Removed(_) => "its certificate is no longer accepted",
+    };
+    ApiError::new(ErrorReason::PermissionDenied, format!("{exclusion}: {consequence}"))
 }

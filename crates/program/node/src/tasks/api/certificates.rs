@@ -2,6 +2,7 @@
 
 use super::NodeBackend;
 use twinsite_api::{ApiError, ErrorReason, v1};
+use twinsite_model::Exclusions;
 use twinsite_node_config::identity::TlsCredentials;
 
 impl NodeBackend {
@@ -19,14 +20,15 @@ impl NodeBackend {
                 authority_ends_ms: certificate.authority_ends.0,
             })
         });
-        let withdrawn = state.withdrawn_certificates.iter();
-        let withdrawn = withdrawn.map(|(serial, withdrawal)| v1::WithdrawnCertificate {
-            serial: serial.to_string(),
-            since_ms: withdrawal.since.0,
-            by: withdrawal.by.clone(),
-            reason: withdrawal.reason.clone(),
-        });
-        v1::ListCertificatesResponse { nodes: nodes.collect(), withdrawn: withdrawn.collect() }
+        let v1::ListExclusionsResponse { withdrawn, removed } = self.list_exclusions();
+        v1::ListCertificatesResponse { nodes: nodes.collect(), withdrawn, removed }
+    }
+
+    /// Lists what this node refuses, and the removed nodes that are still leaving.
+    pub(super) fn list_exclusions(&self) -> v1::ListExclusionsResponse {
+        let mut exclusions = Exclusions::clone(&self.shared.raft.membership_check().exclusions());
+        exclusions.merge(&Exclusions::of(&self.shared.raft.state()));
+        (&exclusions).into()
     }
 
     /// Switches this node to a new certificate.
@@ -49,6 +51,9 @@ impl NodeBackend {
         if !dry_run {
             tracing::info!(by = caller, serial = %status.serial, "certificate installed");
             self.shared.report_soon.notify_one();
+            if let Some(host) = &self.shared.relay {
+                host.wait_for_renewed_links().await;
+            }
         }
         Ok(v1::InstallCertificateResponse { serial: status.serial.to_string(), ends_ms: status.ends.0 })
     }

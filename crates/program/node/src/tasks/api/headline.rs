@@ -47,6 +47,9 @@ pub(crate) fn headline(state: &State, has_quorum: bool, summary: Option<&Summary
 fn text(state: &State, headline: &Headline) -> String {
     match headline {
         Headline::NotServed(ip) => format!("{ip} is not served"),
+        Headline::NoCertificate => {
+            "HTTPS is not served: there is no certificate; see `twinsite certificate list`".to_owned()
+        }
         Headline::Moving(ip, to) => format!("{ip} is moving to {}", state.node_name(*to)),
         Headline::Alarm(alarm) => describe_alarm(alarm, &|node| state.node_name(node)).0,
         Headline::Lossy(ip) => format!("{ip} is served only in part: many probes fail"),

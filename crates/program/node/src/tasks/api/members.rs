@@ -1,12 +1,12 @@
-//! Removes a member, but only if the rest keeps a quorum. The removal is done when the node has left the Raft membership.
+//! Removes a member or withdraws its certificate, but only if the rest keeps a quorum. A removal is done when the node has left the Raft membership.
 
 use super::NodeBackend;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use twinsite_api::{ApiBackend, ApiError, ErrorReason, Mutation};
-use twinsite_controller::OperatorAction;
-use twinsite_model::{Command, NodeId, Revision};
+use twinsite_controller::{NodeReport, OperatorAction};
+use twinsite_model::{CertificateSerial, Command, NodeId, Revision};
 
 /// Maximum time for one response. A client waits 1.5 s for a node, then it tries the next one.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_200);
@@ -52,6 +52,12 @@ fn check_quorum_after_removal(
     if heard.len() >= needed { Ok(()) } else { Err(Obstacle::NoQuorum { heard, silent, needed }) }
 }
 
+/// Whether the other voters in contact with the leader are a quorum of all voters.
+fn keeps_quorum_without(voters: &BTreeSet<NodeId>, heard: &BTreeSet<NodeId>, node: NodeId) -> bool {
+    !voters.contains(&node)
+        || 2 * voters.intersection(heard).filter(|voter| **voter != node).count() > voters.len()
+}
+
 impl NodeBackend {
     /// Removes a member. Returns whether it has already left the Raft membership; the caller may repeat the
     /// call to find out later.
@@ -69,18 +75,68 @@ impl NodeBackend {
         } else {
             self.may_remove(node, began + JUDGE_TIMEOUT).await?;
             if node == self.shared.me && !dry_run {
-                // The next leader removes this node, so that no election is needed.
-                twinsite_cluster_tasks::transfer_leadership(
-                    self.shared.me,
-                    &self.shared.raft,
-                    &self.shared.controller_task,
-                )
-                .await;
-                self.require_leader()?;
+                self.leave_to_next_leader().await?;
             }
             self.change(caller, mutation, OperatorAction::Propose(Command::RetireNode { node })).await?
         };
         Ok((revision, !dry_run && self.is_gone(node, began + ANSWER_TIMEOUT).await))
+    }
+
+    /// Withdraws a certificate. A voter that uses it still counts for the size of the quorum, but has no vote.
+    pub(super) async fn withdraw(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        serial: CertificateSerial,
+        reason: String,
+    ) -> Result<Revision, ApiError> {
+        self.require_leader()?;
+        let is_own = self.shared.credentials.view().is_some_and(|own| own.serial == serial);
+        let uses = |report: &NodeReport| report.certificate.as_ref().is_some_and(|it| it.serial == serial);
+        // This node's last report may still have the certificate from before a renewal.
+        let other =
+            self.reports().await.into_iter().filter(|report| report.node != self.shared.me).find(uses);
+        if let Some(node) = is_own.then_some(self.shared.me).or(other.map(|report| report.node)) {
+            self.may_cut_off(node).await?;
+        }
+        if is_own && !mutation.dry_run {
+            self.leave_to_next_leader().await?;
+        }
+        self.change(
+            caller,
+            mutation,
+            OperatorAction::Propose(Command::WithdrawCertificate { serial, reason }),
+        )
+        .await
+    }
+
+    async fn may_cut_off(&self, node: NodeId) -> Result<(), ApiError> {
+        let until = Instant::now() + JUDGE_TIMEOUT;
+        let voters: BTreeSet<_> = self.shared.raft.status().borrow().voters().collect();
+        while !keeps_quorum_without(&voters, &self.heard().await.unwrap_or_default(), node) {
+            self.require_leader()?;
+            if Instant::now() + LOOK_EVERY >= until {
+                let name = self.shared.raft.state().node_name(node);
+                let problem = format!(
+                    "the certificate of {name} cannot be withdrawn: the quorum needs its vote; `twinsite members remove` the voters \
+                     that are not heard, and then {name}"
+                );
+                return Err(ApiError::new(ErrorReason::Refused, problem));
+            }
+            sleep(LOOK_EVERY).await;
+        }
+        Ok(())
+    }
+
+    /// Fails once another node leads. That node then excludes this one, so that no election is needed.
+    async fn leave_to_next_leader(&self) -> Result<(), ApiError> {
+        twinsite_cluster_tasks::transfer_leadership(
+            self.shared.me,
+            &self.shared.raft,
+            &self.shared.controller_task,
+        )
+        .await;
+        self.require_leader()
     }
 
     async fn may_remove(&self, node: NodeId, until: Instant) -> Result<(), ApiError> {
@@ -151,7 +207,9 @@ impl NodeBackend {
         let status = status.borrow();
         let members = status.members.keys().copied();
         let named = state.spec.iter().flat_map(|spec| &spec.nodes).map(|node| node.id);
-        let used = state.retired_nodes.iter().copied().chain(named).chain(members);
+        let exclusions = self.shared.raft.membership_check().exclusions();
+        let used =
+            state.retired_nodes.iter().chain(exclusions.removed.keys()).copied().chain(named).chain(members);
         NodeId(used.map(|node| node.0).max().unwrap_or(0) + 1)
     }
 }
@@ -177,6 +235,14 @@ mod tests {
         assert_eq!(check_quorum_after_removal(&nodes(1..=5), &heard, NodeId(1)), Ok(()));
         assert_eq!(check_quorum_after_removal(&nodes(2..=5), &heard, NodeId(2)), Ok(()));
         assert_eq!(check_quorum_after_removal(&nodes(3..=5), &heard, NodeId(4)), Ok(()));
+    }
+
+    #[test]
+    fn a_withdrawal_leaves_a_quorum_of_all_voters() {
+        assert!(keeps_quorum_without(&nodes(1..=3), &nodes(1..=3), NodeId(2)));
+        assert!(!keeps_quorum_without(&nodes(1..=3), &nodes([1, 2]), NodeId(2)));
+        assert!(keeps_quorum_without(&nodes(1..=3), &nodes([1, 2]), NodeId(3)), "it is not heard anyway");
+        assert!(keeps_quorum_without(&nodes(1..=3), &nodes([1, 2, 9]), NodeId(9)), "it has no vote");
     }
 
     #[test]

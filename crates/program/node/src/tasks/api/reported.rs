@@ -143,6 +143,12 @@ pub(super) fn truths(
                 .find_map(|(_, view)| view.foreign_host)
                 .map_or_else(String::new, |hardware| hardware.to_string()),
             unable: unable.collect(),
+            lacks_certificate: summary.is_some_and(|summary| summary.lacks_certificate)
+                && state
+                    .spec
+                    .as_ref()
+                    .and_then(|spec| spec.floating_ip(ip))
+                    .is_some_and(|ip| !ip.tls_ports.is_empty()),
             segment_only: state.spec.as_ref().and_then(|spec| spec.floating_ip(ip)?.probe_target).is_none()
                 && views().any(|(_, view)| view.outside.is_some())
                 && views()

@@ -57,7 +57,11 @@ impl ClusterAccess {
     pub(crate) fn options(&self, endpoints: Vec<SocketAddr>) -> ClientOptions {
         let options =
             ClientOptions::new(endpoints, self.credentials.now().client(), server_name(&self.cluster));
-        ClientOptions { dial: self.dial.clone(), ..options }
+        ClientOptions {
+            dial: self.dial.clone(),
+            membership: self.credentials.membership().clone(),
+            ..options
+        }
     }
 }
 

@@ -49,9 +49,10 @@ pub(crate) async fn problem(shared: &NodeShared, loaded: &HostConfig) -> Option<
         Err(error) => return Some(error.to_string()),
     };
     let (cluster, dial) = (&loaded.spec.cluster, &loaded.node.dial);
+    let tls = credentials.peer_tls().ok().map(|tls| tls.checking(shared.raft.membership_check().clone()));
     let ways = PeerProber {
         handshake: TlsProbe::new(&credentials, cluster).ok(),
-        transport: GrpcTransport::new(cluster.clone(), dial.clone(), credentials.peer_tls().ok()),
+        transport: GrpcTransport::new(cluster.clone(), dial.clone(), tls),
         dial,
     };
     let state = shared.raft.state();
@@ -161,6 +162,10 @@ fn reason(
 pub fn refused(me: &str, other: &str, why: &str) -> String {
     if why.contains("another disk") {
         another_disk(me, other)
+    } else if why.contains("was withdrawn") {
+        format!(
+            "this node's certificate was withdrawn, according to {other}: stop its services; if the host is sound, `twinsite credentials renew {me}` prints how to give it a new one"
+        )
     } else if why.contains("removed") {
         format!(
             "this node was removed from the cluster, according to {other}: stop its services, or move its data directory away and add this host under a new node id"

@@ -6,7 +6,7 @@ mod self_check;
 use super::peer_diagnosis;
 use crate::tasks::address::paths::PathFindings;
 use crate::tasks::address::preflight::{PreflightFailures, eligible_ips};
-use crate::tasks::removed::{REMOVED, is_removed};
+use crate::tasks::exclusions::{REMOVED, is_removed};
 use crate::tasks::shared::NodeShared;
 use arc_swap::ArcSwapOption;
 use futures_util::future::join;

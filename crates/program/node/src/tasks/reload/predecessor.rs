@@ -6,6 +6,7 @@ use super::{Reloaded, successor};
 use crate::error::NodeError;
 use crate::tasks::address::guardian_handle::{GuardianHandle, GuardianTimeouts};
 use crate::tasks::address::relay::HostRelay;
+use crate::tasks::exclusions::follow_stored;
 use crate::tasks::shared::NodeShared;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,6 +20,8 @@ use twinsite_proxy::{Proxy, RoomTunnels};
 /// Interval of the reports to the successor.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval of the checks for a renewed certificate. The successor waits a little longer before it confirms a renewal.
+const CERTIFICATE_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause between attempts, if neither program starts.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 const GUARDIAN_TIMEOUT: Duration = Duration::from_hours(24);
@@ -40,8 +43,8 @@ impl Predecessor {
         runtime: &tokio::runtime::Handle,
         ended: CancellationToken,
     ) -> impl Future<Output = Result<(), NodeError>> + use<> {
-        if let Some((host, spec)) = shared.relay.as_ref().zip(state.spec.as_ref()) {
-            host.relay.retire(spec);
+        if let Some(host) = &shared.relay {
+            host.relay.retire();
             close_rooms_without_media(&host.proxy, &state, shared.me);
         }
         let caller = {
@@ -52,6 +55,10 @@ impl Predecessor {
         let this = Self { host: shared.relay.clone(), guarded, data, program };
         async move {
             tokio::spawn(stay_guarded(this.data.clone(), this.guarded));
+            if let Some(credentials) = this.host.as_ref().map(|host| host.credentials.clone()) {
+                tokio::spawn(follow_stored(this.data.clone(), credentials.membership().clone()));
+                tokio::spawn(credentials.follow_files_every(CERTIFICATE_INTERVAL, ended.clone()));
+            }
             let result = ended.run_until_cancelled(this.run(caller)).await;
             if let Some(host) = &this.host {
                 host.close_all().await;
@@ -131,7 +138,6 @@ impl Predecessor {
                 && let Some(known) = KnownSpec::read(&self.data)
             {
                 host.configure(&known.spec);
-                host.relay.retire(&known.spec);
             }
             node = timeout(REPORT_TIMEOUT, self.report(host, node)).await.ok().flatten();
             sleep(if node.is_some() { REPORT_INTERVAL } else { REPORT_INTERVAL / 10 }).await;

@@ -15,6 +15,8 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tonic::transport::server::{Connected, TcpConnectInfo};
+use twinsite_floating_ip::boot_now;
+use twinsite_model::BootTime;
 
 /// Pause after a failed accept. The likely cause is a lack of descriptors, and queued connections are not lost.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -60,7 +62,7 @@ pub(crate) fn incoming(
                         };
                         stream.set_nodelay(true).ok(); // only an optimisation
                         return Some((
-                            Ok(AdmittedConnection { stream, _place: place }),
+                            Ok(AdmittedConnection { stream, accepted_at: boot_now(), _place: place }),
                             (listener, places, warned),
                         ));
                     }
@@ -129,6 +131,7 @@ impl Drop for ConnectionSlot {
 #[derive(Debug)]
 pub(crate) struct AdmittedConnection {
     stream: TcpStream,
+    pub(crate) accepted_at: BootTime,
     _place: ConnectionSlot,
 }
 

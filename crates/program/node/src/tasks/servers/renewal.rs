@@ -1,7 +1,9 @@
 //! Renewed certificates for the connections to other nodes.
 
 use crate::peer::PeerClient;
+use crate::tasks::exclusions::follow_stored;
 use arc_swap::ArcSwap;
+use futures_util::FutureExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -12,12 +14,14 @@ use twinsite_consensus::{
 };
 use twinsite_model::ClusterName;
 use twinsite_model::dial::DialMap;
+use twinsite_node_config::config::HostConfig;
+use twinsite_node_config::identity::TlsCredentials;
 use twinsite_node_config::live_credentials::LiveCredentials;
 
 /// Transport of the consensus. After a renewal it dials with the new certificate; messages in flight finish
 /// on the old connections.
 #[derive(Clone)]
-pub struct RenewableTransport {
+pub(crate) struct RenewableTransport {
     cluster: ClusterName,
     dial: DialMap,
     now: Arc<ArcSwap<GrpcTransport>>,
@@ -25,8 +29,12 @@ pub struct RenewableTransport {
 
 impl RenewableTransport {
     /// Creates the transport with the current certificate.
-    pub fn new(cluster: ClusterName, dial: DialMap, credentials: &LiveCredentials) -> Result<Self, TlsError> {
-        let tls = credentials.now().peer_tls()?;
+    pub(crate) fn new(
+        cluster: ClusterName,
+        dial: DialMap,
+        credentials: &LiveCredentials,
+    ) -> Result<Self, TlsError> {
+        let tls = credentials.peer_tls()?;
         let first = GrpcTransport::new(cluster.clone(), dial.clone(), Some(tls));
         Ok(Self { cluster, dial, now: Arc::new(ArcSwap::from_pointee(first)) })
     }
@@ -67,8 +75,23 @@ pub(crate) fn start(
     tokio::spawn(supervisor.permanent("certificate files", looking));
 }
 
+/// Returns the peer client of a process without the consensus. It follows the certificate and the exclusions of its node.
+pub(crate) fn connect_without_state(
+    loaded: &HostConfig,
+    first: TlsCredentials,
+    stop: &CancellationToken,
+) -> Result<PeerClient, TlsError> {
+    let credentials = LiveCredentials::new(loaded, first);
+    let peers =
+        PeerClient::new(loaded.me.id, &loaded.spec, credentials.peer_tls()?, loaded.node.dial.clone());
+    tokio::spawn(follow_stored(loaded.node.data.clone(), credentials.membership().clone()).boxed());
+    tokio::spawn(follow(credentials.clone(), peers.clone(), None, stop.clone()).boxed());
+    tokio::spawn(credentials.follow_files(stop.clone()).boxed());
+    Ok(peers)
+}
+
 /// Replaces all peer connections whenever the certificate changes.
-pub async fn follow(
+async fn follow(
     credentials: LiveCredentials,
     peers: PeerClient,
     transport: Option<RenewableTransport>,
@@ -76,9 +99,8 @@ pub async fn follow(
 ) {
     let mut changes = credentials.subscribe();
     while let Some(Ok(())) = stop.run_until_cancelled(changes.changed()).await {
-        let now = Arc::clone(&changes.borrow_and_update());
         // Mismatched files are never published, so this is not expected to fail.
-        if let Ok(tls) = now.peer_tls() {
+        if let Ok(tls) = credentials.peer_tls() {
             if let Some(RenewableTransport { cluster, dial, now }) = &transport {
                 now.store(Arc::new(GrpcTransport::new(cluster.clone(), dial.clone(), Some(tls.clone()))));
             }

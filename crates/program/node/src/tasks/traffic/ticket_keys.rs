@@ -1,10 +1,10 @@
 //! The leader rotates the key of TLS session tickets in time. The secret is replicated, so that every node
 //! can read the tickets of all others.
 
-use crate::tasks::Raft;
+use crate::tasks::shared::NodeShared;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
-use twinsite_cluster_tasks::ControllerHandle;
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::state::ticket_keys;
 use twinsite_model::{Command, Effect, Format, Proposal, State, TicketSecret, WallTime};
@@ -13,7 +13,8 @@ use twinsite_model::{Command, Effect, Format, Proposal, State, TicketSecret, Wal
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Rotates the key whenever it is due, until cancelled.
-pub(crate) async fn rotate(raft: Raft, controller_task: ControllerHandle, stop: CancellationToken) {
+pub(in crate::tasks) async fn rotate(shared: Arc<NodeShared>, stop: CancellationToken) {
+    let NodeShared { raft, controller_task, credentials, .. } = &*shared;
     let mut looks = tokio::time::interval(LOOK_EVERY);
     while stop.run_until_cancelled(looks.tick()).await.is_some() {
         if !raft.status().borrow().is_leader {
@@ -21,6 +22,11 @@ pub(crate) async fn rotate(raft: Raft, controller_task: ControllerHandle, stop: 
         }
         let now = controller_task.proposal_time::<TokioRuntime>().await;
         if !is_due(&raft.state(), now) {
+            continue;
+        }
+        // An excluded node must not learn the new secret. A removed one gets the log until it has left the membership.
+        let is_leaving = raft.status().borrow().members.keys().any(|node| raft.is_retired(*node));
+        if is_leaving || credentials.is_excluded() {
             continue;
         }
         let mut secret = [0; 32];

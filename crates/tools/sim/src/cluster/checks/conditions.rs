@@ -58,9 +58,8 @@ impl SimulationRun {
         let is_served = self.plan.spec.upstreams.iter().any(|upstream| self.sight.is_healthy(&upstream.name));
         let obstacles = || self.nodes.iter().map(|node| node.kernel.obstacle());
         let links = |holds: &dyn Fn(bool, bool) -> bool| {
-            let of = |from: &_| {
-                node_set(ids.iter().map(|to| holds(self.net.is_cut(*from, *to), self.net.is_cut(*to, *from))))
-            };
+            let is_cut = |from, to| self.net.is_cut(from, to) || self.net.is_refused(from, to);
+            let of = |from: &_| node_set(ids.iter().map(|to| holds(is_cut(*from, *to), is_cut(*to, *from))));
             let mut links = [0; PLACES_MAX];
             links.iter_mut().zip(&ids).for_each(|(link, from)| *link = of(from));
             links

@@ -42,6 +42,8 @@ pub(crate) struct Oracle {
     pub(crate) agreed: OwnerHistory,
     /// Whether the first specification has been committed.
     pub(crate) is_founded: bool,
+    /// The nodes whose start the cluster has recorded.
+    pub(crate) recorded: std::collections::BTreeSet<NodeId>,
     /// Terms that had a leader.
     pub(crate) elections: u64,
     /// Number of owner changes while a provider call under the previous token was in flight.
@@ -158,6 +160,7 @@ impl Oracle {
         self.reached.entry((generation, revision)).or_insert(now);
         self.agreed.note(state);
         self.is_founded |= state.spec.is_some();
+        self.recorded.extend(state.nodes.keys());
         let print = self.fingerprints.of(state);
         trace.mix(&[now, id.0, revision.0, print]);
         let newest = state.requests.back().filter(|(_, at)| *at == revision).map(|(request, _)| request);

@@ -54,6 +54,8 @@ pub(crate) enum ClusterFault {
     MovedByHand,
     /// A node shuts down gracefully and restarts with a newer binary.
     Upgrade,
+    /// The certificate of a running node is withdrawn. It gets a new one before that, or later.
+    Withdrawal,
     /// A bit of a disk has flipped, and the machine joins again under a new id.
     FlippedBit,
     /// An instance's announcement file is edited or deleted manually.

@@ -45,7 +45,7 @@ impl Clients {
     pub(crate) fn new(spec: &ClusterSpec, net: Net, provider: SimProvider, binds_nothing: bool) -> Self {
         let names = spec.floating_ips.iter().map(|ip| (ip.address, ip.name.clone())).collect();
         let (processes, sent) = (Mutex::default(), Mutex::default());
-        let world = Arc::new(RelayWorld { net, names, processes, sent, binds_nothing });
+        let world = Arc::new(RelayWorld { net, spec: spec.clone(), names, processes, sent, binds_nothing });
         Self { world, provider, all: Vec::new(), next_port: 0, sent_at: 0, resets: Vec::new(), relayed: 0 }
     }
 
@@ -56,7 +56,9 @@ impl Clients {
     /// Adds a client for each address, so that each owner in turn gets connections.
     pub(crate) fn add(&mut self) {
         for (address, ip) in self.world.names.clone() {
-            let server = SocketAddr::new(address, 443);
+            let port =
+                self.world.spec.floating_ip(&ip).expect("the names are from this specification").ports[0];
+            let server = SocketAddr::new(address, port);
             self.all.push(Client { ip, server, connection: None, entry: None, waits_since: Executor::now() });
         }
     }

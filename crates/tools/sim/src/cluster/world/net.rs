@@ -14,7 +14,8 @@ use twinsite_consensus::{
     TransportError, pb,
 };
 use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
-use twinsite_model::{ApplyResult, NodeId, Proposal};
+use twinsite_membership::MembershipCheck;
+use twinsite_model::{ApplyResult, Credential, Exclusion, NodeId, Proposal};
 use twinsite_rooms::Sessions;
 
 /// Maximum jitter of a healthy network, in nanoseconds.
@@ -53,9 +54,29 @@ struct Links {
     report_delays: BTreeMap<NodeId, Duration>,
     /// Number of snapshots that were sent into a cut link.
     lost_snapshots: u64,
+    /// The check of each node's last process.
+    checks: BTreeMap<NodeId, MembershipCheck>,
+    /// Number of certificates that each node had before its present one.
+    renewals: BTreeMap<NodeId, u32>,
 }
 
 impl Links {
+    fn credential(&self, node: NodeId) -> Credential {
+        let serial = format!("{:x}{:08x}", node.0, self.renewals.get(&node).unwrap_or(&0));
+        Credential { serial: serial.parse().expect("the digits are hexadecimal"), node: Some(node) }
+    }
+
+    /// Returns why a node refuses the certificate of a peer.
+    fn exclusion(&self, node: NodeId, peer: NodeId) -> Option<Exclusion> {
+        let check = self.checks.get(&node).filter(|check| !check.exclusions().is_empty())?;
+        check.check(&self.credential(peer)).err()
+    }
+
+    /// Whether a server rejects all calls of a client. Its handlers decide about a removed one.
+    fn is_withdrawn(&self, server: NodeId, client: NodeId) -> bool {
+        matches!(self.exclusion(server, client), Some(Exclusion::Withdrawn { .. }))
+    }
+
     /// Draws the delay of each copy of a message. The result is empty if the message is lost.
     fn draw_delays(&mut self, from: NodeId, to: NodeId) -> Vec<Duration> {
         if self.cut.contains(&(from, to)) || self.random.u32(..1_000) < self.network_conditions.lost {
@@ -85,6 +106,8 @@ impl Net {
             healed,
             report_delays: BTreeMap::new(),
             lost_snapshots: 0,
+            checks: BTreeMap::new(),
+            renewals: BTreeMap::new(),
         };
         Self(Arc::new(Mutex::new(links)))
     }
@@ -110,6 +133,26 @@ impl Net {
     #[cfg(test)]
     pub(crate) fn lost_snapshots(&self) -> u64 {
         self.links().lost_snapshots
+    }
+
+    /// Sets the check with which a node's connections judge their peers.
+    pub(crate) fn check_with(&self, node: NodeId, check: MembershipCheck) {
+        self.links().checks.insert(node, check);
+    }
+
+    pub(crate) fn credential(&self, node: NodeId) -> Credential {
+        self.links().credential(node)
+    }
+
+    /// Gives a node a new certificate.
+    pub(crate) fn renew(&self, node: NodeId) {
+        *self.links().renewals.entry(node).or_default() += 1;
+    }
+
+    /// Whether one of two nodes knows that the other's certificate is withdrawn.
+    pub(crate) fn is_refused(&self, one: NodeId, other: NodeId) -> bool {
+        let links = self.links();
+        one != other && (links.is_withdrawn(one, other) || links.is_withdrawn(other, one))
     }
 
     /// Connects a node's process to the network.
@@ -190,6 +233,15 @@ impl Net {
         A: Send + 'static,
         F: Future<Output = Result<A, TransportError>> + Send + 'static,
     {
+        let check_server = || match self.links().exclusion(from, to) {
+            Some(exclusion) => Err(TransportError::Unreachable(exclusion.to_string())),
+            None => Ok(()),
+        };
+        // Without a delay, a caller that repeats its call would stop the time.
+        if let Err(error) = check_server() {
+            SimRuntime::sleep(Duration::from_nanos(self.conditions().delay_min)).await;
+            return Err(error);
+        }
         let (answer, answered) = oneshot::channel();
         // If the request is duplicated, the first response counts.
         let answer = Arc::new(Mutex::new(Some(answer)));
@@ -198,6 +250,7 @@ impl Net {
             drop(spawn(ProcessId::WORLD, async move {
                 SimRuntime::sleep(way).await;
                 let target = net.links().nodes.get(&to).cloned();
+                let target = target.filter(|_| !net.links().is_withdrawn(to, from));
                 let Some((process, handlers)) = target else {
                     return net.send_response(to, from, Err(refused()), answer);
                 };
@@ -209,7 +262,7 @@ impl Net {
         }
         drop(answer);
         match answered.await {
-            Ok(result) => result,
+            Ok(result) => check_server().and(result),
             // The message was lost. No error appears until the network heals, so the caller times out.
             Err(_) => {
                 let healed = Arc::clone(&self.links().healed);

@@ -19,7 +19,7 @@ use twinsite_cluster_tasks::{
 };
 use twinsite_consensus::AsyncRuntime;
 use twinsite_floating_ip::{ConnectionTuple, Flow, IceCheck};
-use twinsite_model::{FloatingIpName, NodeId, State, Token};
+use twinsite_model::{ClusterSpec, FloatingIpName, NodeId, State, Token};
 
 pub(super) const ACK: u8 = 0x10;
 const RST: u8 = 0x04;
@@ -40,6 +40,7 @@ pub(super) struct SentPacket {
 /// The state that all relay processes of a run share.
 pub(super) struct RelayWorld {
     pub(super) net: Net,
+    pub(super) spec: ClusterSpec,
     pub(super) names: BTreeMap<IpAddr, FloatingIpName>,
     /// The running processes, oldest first.
     pub(super) processes: Mutex<Vec<Weak<RelayProcess>>>,
@@ -107,6 +108,7 @@ impl RelayProcess {
             let (world, diverted, sockets) = (Arc::clone(world), Mutex::default(), Mutex::default());
             let host = Arc::new(Host { node, kernel, world, process: Weak::clone(this), diverted, sockets });
             let relay = Relay::new(node, Arc::clone(&host) as _, Arc::clone(&host) as _);
+            relay.configure(&host.world.spec);
             Self { node, process, relay, host, is_retired: AtomicBool::new(false), closed: Mutex::default() }
         });
         world.processes.lock().push(Arc::downgrade(&this));
@@ -189,7 +191,7 @@ impl RelayProcess {
         for ip in spec.floating_ips.iter().filter(|ip| ip.provider.is_routed()) {
             self.route_ended(&ip.name).await;
         }
-        self.relay.retire(spec);
+        self.relay.retire();
     }
 }
 
@@ -285,7 +287,10 @@ impl RelayDialer for Host {
             let listener =
                 processes.iter().filter_map(Weak::upgrade).find(|it| it.node == to && !it.is_retired())?;
             let ((own, near), (far, accepted)) = (RelayChannel::pair(), RelayChannel::pair());
-            drop(spawn(listener.process, listener.relay.clone().serve::<SimRuntime>(accepted)));
+            let relay = listener.relay.clone();
+            drop(spawn(listener.process, async move {
+                relay.serve::<SimRuntime>(accepted, from, Some(SimRuntime::boot_now())).await;
+            }));
             drop(spawn(ProcessId::WORLD, pump(world.net.clone(), [from, to], near.receiver, far.sender)));
             drop(spawn(ProcessId::WORLD, pump(world.net.clone(), [to, from], far.receiver, near.sender)));
             Some(own)

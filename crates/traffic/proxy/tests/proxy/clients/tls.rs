@@ -142,6 +142,25 @@ async fn requests_and_websockets_work_over_tls() {
 }
 
 #[tokio::test]
+async fn the_key_exchange_is_post_quantum_and_no_ticket_allows_early_data() {
+    let certificate = Certificate::new("meet", HOST);
+    let mut bench = TestProxy::new(&[("one", upstream("one").await)]).await;
+    let key = TicketKey { secret: TicketSecret::new([1; 32]), since: WallTime(0) };
+    bench.change(|_, state| state.ticket_keys = [key].into());
+    bench.enable_tls(&[&certificate]).await;
+    let mut config = certificate.client(&[&rustls::version::TLS13]);
+    config.enable_early_data = true;
+    let config = Arc::new(config);
+    let mut stream = tls_handshake(bench.floating, &config, HOST).await.unwrap();
+    let group = stream.get_ref().1.negotiated_key_exchange_group().unwrap().name();
+    assert_eq!(group, rustls::NamedGroup::X25519MLKEM768);
+    exchange(&mut stream, "/web/").await; // tickets come after the handshake
+    let resumed = tls_handshake(bench.floating, &config, HOST).await.unwrap();
+    assert_eq!(resumed.get_ref().1.handshake_kind(), Some(HandshakeKind::Resumed));
+    assert!(!resumed.get_ref().1.is_early_data_accepted());
+}
+
+#[tokio::test]
 async fn each_name_is_given_its_certificate() {
     let (one, two) = (Certificate::new("one", "one.example"), Certificate::new("two", "two.example"));
     let mut bench = TestProxy::new(&[("one", upstream("one").await)]).await;

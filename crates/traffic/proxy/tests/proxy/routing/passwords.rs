@@ -37,3 +37,10 @@ async fn only_the_right_password_opens_a_path_in_any_spelling() {
         );
     }
 }
+
+#[tokio::test]
+async fn probes_need_no_password_also_on_a_closed_host() {
+    let (proxy, _folder) = serving("{ name = 'closed', respond.status = 403 }").await;
+    assert_eq!(&ask(proxy.own, &get("/")).await[9..12], "403");
+    assert_eq!(&ask(proxy.own, &get("/.well-known/twinsite")).await[9..12], "200");
+}

@@ -4,16 +4,13 @@ use crate::peer::relay_stream::{self, RELAY_PROTOCOL};
 use arc_swap::ArcSwap;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use rustls_pki_types::ServerName;
 use std::io;
 use std::sync::Arc;
 use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 use twinsite_cluster_tasks::{RelayChannel, RelayDialer};
-use twinsite_consensus::grpc::{CertificateClock, PeerIdentity};
+use twinsite_consensus::grpc::PeerIdentity;
 use twinsite_model::dial::DialMap;
 use twinsite_model::{ClusterSpec, NodeId};
-use twinsite_node_config::identity::server_name;
 use twinsite_node_config::live_credentials::LiveCredentials;
 
 /// Unsent bytes in the kernel. Further packets wait in the link's fair queue.
@@ -31,13 +28,10 @@ impl PeerDialer {
         let spec = self.spec.load_full();
         let address = self.dial.resolve(spec.node(node).ok_or(io::ErrorKind::NotFound)?.peer);
         let expected = PeerIdentity { cluster: spec.cluster.clone(), node };
-        let mut config = self.credentials.now().peer_client(expected).map_err(io::Error::other)?;
-        (config.alpn_protocols, config.time_provider) =
-            (vec![RELAY_PROTOCOL.to_vec()], Arc::new(CertificateClock));
+        let connector = self.credentials.peer_tls().and_then(|tls| tls.connector(expected, RELAY_PROTOCOL));
         let stream = TcpStream::connect(address).await?;
         prefer_latency(&stream)?;
-        let name = ServerName::try_from(server_name(&spec.cluster)).map_err(io::Error::other)?;
-        Ok(relay_stream::channel(TlsConnector::from(Arc::new(config)).connect(name, stream).await?))
+        Ok(relay_stream::channel(connector.map_err(io::Error::other)?.secure(stream).await?))
     }
 }
 
