@@ -213,6 +213,14 @@ pub(super) const DIFFERENCES: &[Difference] = &[
                 && !it.twinsite.contains_key("upstream request")
         },
     },
+    // Many upstreams ignore a final slash, and would serve the closed page.
+    Difference {
+        name: "a closed path with or without its final slash",
+        covers: |it| {
+            let closed = [("GET /metrics/", "404"), ("GET /private", "401"), ("GET /admin", "403")];
+            closed.iter().any(|(request, status)| it.case.0 == *request && it.has_statuses("200", status))
+        },
+    },
     // Each step gives a valid target.
     Difference {
         name: "a path that is stripped entirely",
