@@ -479,12 +479,13 @@ impl SimulationRun {
         }
     }
 
-    /// Checks that a node did not stop because it cannot decode a log entry. Only a late member may have to.
+    /// Checks that a node did not stop because it cannot decode a log entry. Only a member that a majority has preceded may have to.
     fn check_stop(&mut self, node: usize) {
         let (id, node) = (self.nodes[node].id, &self.nodes[node]);
         let stopped = node.peek(|raft| raft.status().borrow().stopped.clone()).flatten();
-        let is_recorded = self.oracle.recorded.contains(&id);
-        if let Some(RaftStopReason::Undecodable { why, .. }) = stopped.filter(|_| is_recorded) {
+        let recorded = &self.oracle.recorded;
+        let is_late = !recorded.contains(&id) && 2 * recorded.len() > self.nodes.len();
+        if let Some(RaftStopReason::Undecodable { why, .. }) = stopped.filter(|_| !is_late) {
             self.oracle.report(Rule::Readable, Executor::now(), format!("{id}: {why}"));
         }
     }

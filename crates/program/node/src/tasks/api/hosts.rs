@@ -117,8 +117,12 @@ fn inspect(
     // A fault that exists already must not block a repair, or an unrelated change.
     later.retain(|ip, why| now.get(ip) != Some(why));
     let routes = spec.routes.iter().filter(|_| shared.proxy.is_some() && wanted.is_none());
-    let digests =
-        routes.filter_map(|route| Some((route.name.to_string(), digest(&route.files.as_ref()?.root)?)));
+    // Many routes may share a folder, and the report has a deadline.
+    let mut of_roots = BTreeMap::new();
+    let digests = routes.filter_map(|route| {
+        let root = &route.files.as_ref()?.root;
+        Some((route.name.to_string(), of_roots.entry(root).or_insert_with(|| digest(root)).clone()?))
+    });
     let heartbeat = config.notify.heartbeat.iter().map(|_| "heartbeat".to_owned());
     let unable = now.iter().map(|(ip, why)| format!("floating IP `{ip}`: {why}"));
     let no_relay = shared.relay.as_ref().and_then(|host| host.obstacle.as_ref());

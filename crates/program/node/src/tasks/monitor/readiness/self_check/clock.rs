@@ -10,6 +10,9 @@ use twinsite_model::WallTime;
 
 /// Largest tolerated offset. No lease depends on the wall clock, so some seconds of drift do no harm.
 const OFFSET_MAX: Duration = Duration::from_secs(30);
+/// Time after a step in which a voter's last reading may still be from before its own step. Such a reading would
+/// make renewed certificates look too new, and no further reading could then arrive.
+const STEP_SETTLES: Duration = Duration::from_secs(5);
 
 /// Result of the comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,11 +43,18 @@ impl ClockVerdict {
 
 /// Notices a step of this host's clock between two checks.
 #[derive(Debug, Default)]
-pub(super) struct StepDetector(Option<WallTime>);
+pub(super) struct StepDetector {
+    last: Option<WallTime>,
+    stepped_at: Option<WallTime>,
+}
 
 impl StepDetector {
+    /// Whether the clock has made a step within [`STEP_SETTLES`].
     fn has_stepped(&mut self, now: WallTime) -> bool {
-        self.0.replace(now).is_some_and(|last| now.since(last).max(last.since(now)) > OFFSET_MAX)
+        if self.last.replace(now).is_some_and(|last| now.since(last).max(last.since(now)) > OFFSET_MAX) {
+            self.stepped_at = Some(now);
+        }
+        self.stepped_at.is_some_and(|at| now.since(at) < STEP_SETTLES)
     }
 }
 
@@ -91,11 +101,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_first_check_after_a_step_is_skipped() {
+    fn only_the_checks_soon_after_a_step_are_skipped() {
         let mut steps = StepDetector::default();
-        let seconds = [1_000, 1_001, 5_000, 5_001, 100, 101];
+        let seconds = [1_000, 1_001, 5_000, 5_004, 5_005, 100, 105];
         let skipped = seconds.map(|second| steps.has_stepped(WallTime(second * 1_000)));
-        assert_eq!(skipped, [false, false, true, false, true, false]);
+        assert_eq!(skipped, [false, false, true, true, false, true, false]);
     }
 
     fn at(offset_seconds: i64) -> WallTime {
