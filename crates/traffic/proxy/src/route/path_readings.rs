@@ -68,14 +68,17 @@ impl<'a> Aliases<'a> {
             let original = without_encoding(bare);
             stems.extend(original);
             let file = original.unwrap_or(bare);
-            stems.extend(
-                files.index.iter().filter_map(|index| file.strip_suffix(index.as_str())?.strip_suffix('/')),
-            );
-            endings.extend(files.index.iter().map(|index| Cow::Owned(format!("/{index}"))));
-            endings.extend(files.try_files.iter().filter_map(|template| match template.parts() {
-                [Part::Variable(Variable::Path), Part::Text(ending)] => Some(Cow::Borrowed(ending.as_str())),
+            let added = files.try_files.iter().filter_map(|template| match template.parts() {
+                [Part::Variable(Variable::Path), Part::Text(ending)] => Some(ending.as_str()),
                 _ => None,
-            }));
+            });
+            for index in &files.index {
+                let names = added.clone().filter_map(|ending| index.strip_suffix(ending)).chain([index.as_str()]);
+                stems.extend(names.filter_map(|name| file.strip_suffix(name)?.strip_suffix('/')));
+                endings.push(Cow::Owned(format!("/{index}")));
+            }
+            stems.extend(added.clone().filter_map(|ending| file.strip_suffix(ending)));
+            endings.extend(added.map(Cow::Borrowed));
         }
         Self { stems, endings }
     }

@@ -139,11 +139,13 @@ async fn a_closed_file_is_closed_under_each_of_its_names() {
         ("/docs/*", ["/docs", "//docs"]),
         ("/docs/index.html", ["/docs", "/docs/"]),
         ("/docs/", ["/docs", "/docs/index.html"]),
+        ("/docs/", ["/docs/index", "/docs/index.html.gz"]),
         ("/digits.txt", ["/digits", "/digits.txt/"]),
+        ("/digits", ["/digits.txt", "/digits.txt.gz"]),
     ] {
         let (proxy, _folder) = serving(&format!(
             "{{ name = 'closed', path = '{closed}', respond.status = 403 }}, \
-             {{ name = 'open', files = {{ root = ROOT, try_files = ['{{path}}', '{{path}}.txt', '{{path}}/index.html'] }} }}"
+             {{ name = 'open', files = {{ root = ROOT, try_files = ['{{path}}', '{{path}}.txt', '{{path}}.html', '{{path}}/index.html'] }} }}"
         ))
         .await;
         for path in paths {
