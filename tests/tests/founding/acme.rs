@@ -78,15 +78,16 @@ fn init_leads_to_https_and_keys_reach_only_serving_nodes() {
 fn any_quorum_gets_a_certificate_and_a_withdrawn_node_gets_nothing() {
     let Some(lab) = AcmeCluster::create(SIX_DAYS) else { return };
     let ((_, withdrawn), (_, other), (_, witness)) = NODES.into();
-    lab.authority.stop_at(Step::BeforeOrder, || lab.start_nodes(&NODES[..2]));
+    lab.authority.stop_at(Step::BeforeOrder, || lab.start_nodes(&NODES[1..]));
     let headline =
         |status: &serde_json::Value| status["headline"]["text"].as_str().unwrap_or_default().to_owned();
     lab.wait("status", "the headline", |status| headline(status).starts_with("HTTPS is not served"));
     lab.authority.release(true);
     let first = lab.wait_for_new("");
-    lab.start_nodes(&NODES[2..]);
+    lab.start_nodes(&NODES[..1]);
     lab.wait_for_standby();
-    lab.wait("members list", "three voters", |list| list[2]["heard"] == true);
+    lab.wait("members list", "three voters", |list| list[0]["heard"] == true);
+    lab.run("switchover --to gra-1");
     lab.run("members lead gra-1");
     lab.hosts.run(DESK, "twinsite credentials issue ada --role admin --folder meet");
     let keys = |host| lab.hosts.run(host, "ls /var/lib/twinsite/keys");
@@ -103,6 +104,8 @@ fn any_quorum_gets_a_certificate_and_a_withdrawn_node_gets_nothing() {
         output.contains("gra-1 is cut off") && output.contains("`twinsite certificate renew`"),
         "{output}"
     );
+    let recorded = lab.hosts.run(DESK, "cat meet/exclusions.toml");
+    assert!(recorded.contains("[[withdrawn]]"), "the command's own endpoint was withdrawn: {recorded}");
     wait_until("new secrets", SOON, || {
         rotations() > rotated && count_in_log(other, "account key replaced") == 1
     });
@@ -114,6 +117,13 @@ fn any_quorum_gets_a_certificate_and_a_withdrawn_node_gets_nothing() {
         |host| lab.hosts.shell(host, "grep -rq AFTER-THE-WITHDRAWAL /var/lib/twinsite").status.success();
     wait_until("the entry", SOON, || has_entry(other));
     assert_eq!((keys(withdrawn), has_entry(withdrawn), lab.authority.front().accounts), (known, false, 1));
+
+    lab.hosts.run(DESK, "sed '/^endpoints/s/,.*/]/' meet/people/ada/client.toml > meet/people/ada/one.toml");
+    wait_until("the withdrawn node names the cause", SOON, || {
+        let status = lab.hosts.shell(DESK, "twinsite status --client meet/people/ada/one.toml");
+        String::from_utf8_lossy(&[status.stdout, status.stderr].concat())
+            .contains("certificate was withdrawn")
+    });
 
     // Ada's client file has not heard of the withdrawal, and its first endpoint is that host.
     lab.kill("wit-1");

@@ -68,6 +68,7 @@ fn kept_connections_outlast_a_renewal_and_end_with_their_carrier() {
     sites.0.run(DESK, "twinsite credentials issue ada --role admin --folder meet");
     let output = sites.ask(&["members", "remove", "gra-1"]).assert_success().out;
     assert!(output.contains("gra-1 carried 2 connections: they are reset"), "{output}");
+    assert!(sites.0.run(DESK, "cat meet/exclusions.toml").contains("gra-1"), "also for the first endpoint");
     for tunnel in &mut tunnels {
         let kind = retry("the reset", SOON, || get(tunnel, "/", 200).err().ok_or("it responds")).kind();
         assert!(matches!(kind, ErrorKind::ConnectionReset | ErrorKind::BrokenPipe), "{kind}");
@@ -82,5 +83,12 @@ fn kept_connections_outlast_a_renewal_and_end_with_their_carrier() {
     assert!(known.contains(&format!("former {GRA}:7101\nremoved 1\n")) && known.contains(SBG), "{known}");
     let output = sites.ask(&["credentials", "withdraw", "gra-1"]).assert_success().out;
     assert!(output.contains("its holder is node gra-1"), "{output}");
-    assert!(sites.0.run(DESK, "cat meet/exclusions.toml").contains("gra-1"));
+
+    // The files of the removed host fit only its address.
+    let output =
+        sites.0.run(DESK, &format!("twinsite members add --site gra --address {DESK} --folder meet"));
+    assert!(output.contains("gra-2 has the id 4"), "{output}");
+    let serial = sites.0.run(DESK, &format!("twinsite credentials withdraw ada {as_ada}"));
+    let serial = serial.split(' ').next().unwrap();
+    assert!(sites.0.run(DESK, "cat meet/exclusions.toml").contains(serial), "also for the caller's own");
 }

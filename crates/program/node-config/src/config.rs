@@ -38,8 +38,8 @@ pub struct NodeConfig {
     /// The specification for the first start. Afterwards the node keeps the agreed one in its data directory, and reads
     /// this file only at the first start after an edit.
     pub cluster_file: PathBuf,
-    /// Whether this node creates the cluster, with all voters of `cluster_file`. Set it on exactly one node
-    /// of a new cluster.
+    /// Whether this node may found the cluster, with all voters of `cluster_file`. A new cluster needs it on at
+    /// least one running voter.
     #[serde(default)]
     pub bootstrap: bool,
     /// Initial generation of a new data directory. `twinsite restore` writes it when it recreates a lost cluster.

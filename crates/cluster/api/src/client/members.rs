@@ -40,10 +40,15 @@ impl Client {
     pub async fn exclusions(&self) -> Result<Exclusions, ApiError> {
         let v1::ListCertificatesResponse { withdrawn, removed, .. } = self.certificates().await?;
         let exclusions = v1::ListExclusionsResponse { withdrawn, removed }.into();
-        let options = &self.inner.options;
-        options.membership.exclude(&exclusions);
-        options.observer.iter().for_each(|observer| observer.exclusions(&options.membership.exclusions()));
+        self.exclude(&exclusions);
         Ok(exclusions)
+    }
+
+    /// Makes this client refuse these certificates and nodes, and passes them on to its observer.
+    pub fn exclude(&self, exclusions: &Exclusions) {
+        let options = &self.inner.options;
+        options.membership.exclude(exclusions);
+        options.observer.iter().for_each(|observer| observer.exclusions(&options.membership.exclusions()));
     }
 
     /// Adds the members of a confirmed state to the endpoints. Former members come last.

@@ -6,7 +6,7 @@ use crate::{
     FoundingPlan, LogHistory, MessageRejection, PeerConflict, RaftOptions, RaftStartError, RaftStopReason,
     recover_disk, without_history,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use twinsite_model::{Generation, NodeId};
 
 fn plan() -> FoundingPlan {
@@ -198,4 +198,26 @@ async fn several_founders_found_one_cluster() {
     }
     cluster.propose("first").await;
     cluster.wait_applied_on_all("first").await;
+}
+
+/// Node 1 would found the cluster if it came in time. It starts before, during and after the founding by the others.
+#[tokio::test(start_paused = true)]
+async fn a_late_founder_begins_no_second_history() {
+    let mut founders = BTreeSet::new();
+    for step in 0..100 {
+        let mut cluster = Cluster::without_nodes(|options| options.founding = Some(plan()));
+        cluster.net.delay_answers(timing().heartbeat / 10);
+        cluster.launch(2).await.unwrap();
+        cluster.launch(3).await.unwrap();
+        tokio::time::sleep(timing().election_max * step / 20).await;
+        cluster.launch(1).await.unwrap();
+        cluster.propose("first").await;
+        cluster.wait_applied_on_all("first").await;
+        let LogHistory::Founded(founding) = cluster.nodes[&1].history() else { panic!("no founding") };
+        founders.insert(founding.node.0);
+        for node in 1..=3 {
+            cluster.stop(node).await;
+        }
+    }
+    assert_eq!(founders, [1, 2].into());
 }

@@ -135,9 +135,8 @@ impl ClusterFolder {
                 id: node.id,
             });
         }
-        // Only a cluster that has never run needs a founder.
+        // Only a cluster that has never run needs founders. Each voter is one, because any host may be missing.
         let is_new = !self.has_run();
-        let bootstrap = spec.nodes.iter().find(|node| is_new && node.kind.serves()).map(|node| node.id);
         // A host checks its file strictly. It learns the entries of lost nodes from the cluster.
         let valid = spec.without_orphans();
         let text = &if valid == *spec { text.to_owned() } else { text_of(text, &valid)? };
@@ -164,7 +163,7 @@ impl ClusterFolder {
                 let own = node_toml(
                     spec,
                     node,
-                    Some(node.id) == bootstrap,
+                    is_new && node.kind.votes(),
                     self.lists_instances && spec.media.enabled,
                 );
                 write(&config, &(own + &self.inherit(spec, node)?), PLAIN)?;
@@ -371,7 +370,7 @@ fn node_toml(spec: &ClusterSpec, node: &NodeSpec, bootstrap: bool, lists_instanc
         node.name
     );
     if bootstrap {
-        text += "bootstrap = true                 # on exactly one node of a new cluster\n";
+        text += "bootstrap = true                 # remove this line once the cluster runs\n";
     }
     text += "data = \"/var/lib/twinsite\"\n\n[tls]\nca = \"credentials/ca.pem\"\n";
     text += &format!("cert = \"{HOST_CERTIFICATE}\"\nkey = \"{HOST_KEY}\"\n\n");

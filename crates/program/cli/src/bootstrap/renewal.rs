@@ -101,7 +101,7 @@ impl ClusterFolder {
                 _ if !self.is_withdrawn(spec, &holder)? => kept.push((holder, name)),
                 Principal::Node(_) if are_named => kept.push((holder, name)),
                 Principal::Node(_) => self.warn(&format!(
-                    "{name} is withdrawn, and gets no certificate; once its host is reinstalled, run `twinsite credentials renew {name}`"
+                    "{name} is withdrawn, and gets no certificate; reinstall its host and run `twinsite members replace {name}`, or `twinsite credentials renew {name}` if the host is sound"
                 )),
                 Principal::Person(role, person) => {
                     let refusal = ClusterFolderError::Withdrawn { name: person.clone(), role: *role };

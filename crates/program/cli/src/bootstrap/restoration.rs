@@ -168,12 +168,10 @@ impl ClusterFolder {
         Ok(())
     }
 
-    /// Configures every host to start this generation with an empty data directory. The first serving host
-    /// bootstraps the cluster.
+    /// Configures every host to start this generation with an empty data directory. Any voter may found the cluster.
     fn start_generation(&self, spec: &ClusterSpec, next: Generation) -> Result<(), ClusterFolderError> {
         // A later restore must not use this generation again.
         write(&self.root.join(GENERATION), &format!("{next}\n"), PLAIN)?;
-        let first = spec.nodes.iter().find(|node| node.kind.serves()).map(|node| node.id);
         for node in &spec.nodes {
             let config = self.host(&node.name).join("node.toml");
             let text = read(&config)?;
@@ -183,7 +181,7 @@ impl ClusterFolder {
             let mut kept: Vec<_> = text.lines().filter(|line| !is_old(line)).map(str::to_owned).collect();
             let at = kept.iter().position(|line| line.starts_with("node ")).map_or(0, |at| at + 1);
             kept.insert(at, format!("first_generation = {next}             # the cluster was restored"));
-            if Some(node.id) == first {
+            if node.kind.votes() {
                 kept.insert(at, "bootstrap = true".to_owned());
             }
             write(&config, &(kept.join("\n") + "\n"), PLAIN)?;

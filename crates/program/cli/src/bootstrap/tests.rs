@@ -31,11 +31,10 @@ fn every_host_gets_a_complete_configuration() {
     let folder = ClusterFolder::at(home.path().join("meet"));
     let first = founded(&folder);
     assert_eq!(first.hosts.len(), 5);
-    let mut bootstraps = 0;
     for (node, files) in &first.hosts {
         let loaded = config::load(&files.join("node.toml")).unwrap();
         assert_eq!(loaded.me.id, node.id);
-        bootstraps += u32::from(loaded.node.bootstrap);
+        assert!(loaded.node.bootstrap, "any majority must be able to found the cluster");
         let credentials = TlsCredentials::load(&loaded.node.tls).unwrap();
         credentials.check_node(&loaded.node.tls.cert, &loaded.spec.cluster, node.id).unwrap();
         credentials.peer_tls().unwrap();
@@ -45,7 +44,6 @@ fn every_host_gets_a_complete_configuration() {
         let named = HOST_FILES.iter().filter(|(file, _)| files.join(file).is_file());
         assert_eq!(named.count(), HOST_FILES.len());
     }
-    assert_eq!(bootstraps, 1);
     let client = ClientFile::find(first.client.as_deref()).unwrap();
     assert!(client.endpoints.len() == 5 && client.tls.key.is_file());
 }

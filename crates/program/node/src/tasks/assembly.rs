@@ -10,7 +10,7 @@ use super::founding;
 use super::monitor::health_votes::VoteSource;
 use super::monitor::notifications;
 use super::monitor::observe::ObservationSources;
-use super::monitor::readiness::{Readiness, ReadinessMonitor};
+use super::monitor::readiness::ReadinessMonitor;
 use super::reconcile::NodeComponents;
 use super::reload::{self, ReloadOrder};
 use super::servers::{self, NodeListeners};
@@ -216,7 +216,7 @@ pub(super) async fn run_until_stopped(
         let keeping = guard.maintain(data.clone(), shared.incarnation, timeouts, missing, unguarded.clone());
         tasks.spawn_on(supervisor.transient("the connection to the guardian", keeping), &urgent_runtime());
     }
-    let readiness = Readiness::default();
+    let readiness = shared.readiness.clone();
     servers::start(&mut tasks, listeners, &loaded, &shared, hub, &readiness, announced.endpoint, &stop)?;
     shared.raft.set_ready();
     if loaded.node.bootstrap {

@@ -5,6 +5,7 @@ use super::address::provider_clients::ProviderClients;
 use super::address::relay::HostRelay;
 use super::assembly::{GUARDIAN_TIMEOUT, run_until_stopped};
 use super::monitor::faults::Faults;
+use super::monitor::readiness::Readiness;
 use super::monitor::traffic_history::TrafficHistory;
 use super::reload::Predecessor;
 use super::servers::{NodeListeners, renewal};
@@ -141,6 +142,7 @@ async fn run_node(
     };
     let proxy = start_proxy(&loaded, incarnation, rooms)?;
     let shared = Arc::new(NodeShared {
+        readiness: Readiness::default(),
         me: loaded.me.id,
         name: loaded.me.name.clone(),
         incarnation,

@@ -6,6 +6,7 @@ use super::address::provider_clients::ProviderClients;
 use super::address::relay::HostRelay;
 use super::monitor::faults::Faults;
 use super::monitor::notifications::SharedAlarmTracker;
+use super::monitor::readiness::Readiness;
 use super::monitor::traffic_history::TrafficHistory;
 use super::traffic::redis::HostRedisStatus;
 use crate::peer::{CertificateDeps, PeerClient};
@@ -61,6 +62,7 @@ pub(super) struct NodeShared {
     pub traffic_history: TrafficHistory,
     /// This node's lesser faults.
     pub faults: Faults,
+    pub readiness: Readiness,
     /// Status of this host's Redis server and endpoint.
     pub redis: HostRedisStatus,
     /// The other nodes that answer this one.

@@ -62,6 +62,7 @@ fn a_restore_gives_every_host_the_exclusions() {
         let loaded = config::load(&files.join("node.toml")).unwrap();
         assert!([&person_serial, &host_serial].iter().all(|it| loaded.exclusions.withdrawn.contains_key(it)));
         assert!(loaded.exclusions.removed.contains_key(&NodeId(2)) && loaded.spec.node(NodeId(2)).is_none());
+        assert!(loaded.node.bootstrap, "any majority must be able to found the cluster");
         let invited = folder.files_of(&restored.spec, &node.name).unwrap();
         assert!(invited.iter().any(|(name, _)| name == "exclusions.toml"));
     }

@@ -65,7 +65,7 @@ async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
                 };
                 let node = spec.node(*id).ok_or_else(|| CliError::Usage(format!("there is no node {id}")))?;
                 let installed = if one.was_withdrawn {
-                    Err("its certificate was withdrawn, so no key was sent; first reinstall the host"
+                    Err("its certificate was withdrawn, so no key was sent; a reinstalled host needs `twinsite members replace`, and a sound host with its data needs the files"
                         .to_owned())
                 } else {
                     cluster

@@ -1,6 +1,7 @@
 //! `twinsite credentials withdraw`. The cluster knows only the certificates of its nodes; its folder lists the others.
 
 use super::certificates_arguments::WithdrawArguments;
+use super::folder_sync::{cluster_exclusions, record_exclusions};
 use super::remains::NodeRemains;
 use crate::bootstrap::ClusterFolder;
 use crate::client_file::{ClientFile, client};
@@ -10,8 +11,10 @@ use crate::output;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::path::Path;
-use twinsite_api::{Client, v1};
-use twinsite_model::{CertificateSerial, ClusterSpec, NodeId, Principal};
+use twinsite_api::v1;
+use twinsite_cluster_tasks::NodeRuntime;
+use twinsite_consensus::TokioRuntime;
+use twinsite_model::{CertificateSerial, ClusterSpec, NodeId, Principal, Withdrawal};
 use twinsite_node_config::certificate_status::CertificateStatus;
 use twinsite_node_config::live_credentials;
 
@@ -27,9 +30,13 @@ pub(super) async fn run(arguments: &WithdrawArguments) -> Result<Exit, CliError>
     let folder = find_folder(arguments.folder.as_deref(), &file)?;
     let known = KnownCertificates::collect(cluster, &spec, &file, folder.as_ref())?;
     let serials = known.select(&arguments.target, arguments.force)?;
-    let mut revision = 0;
+    let (mut revision, mut exclusions) = (0, cluster_exclusions(&client).await?);
+    let (by, reason) = (file.principal()?.to_string(), arguments.reason.clone());
+    let withdrawal = Withdrawal { since: TokioRuntime::wall_now(), by, reason };
     for serial in &serials {
         revision = client.withdraw_certificate(serial, &arguments.reason).await?.0;
+        exclusions.withdrawn.entry(serial.clone()).or_insert_with(|| withdrawal.clone());
+        record_exclusions(&client, folder.as_ref(), &exclusions);
         if !arguments.client.json {
             output::line(&match known.holders.get(serial) {
                 Some(holder) => {
@@ -39,7 +46,6 @@ pub(super) async fn run(arguments: &WithdrawArguments) -> Result<Exit, CliError>
             })?;
         }
     }
-    record_exclusions(&client, folder.as_ref()).await;
     for (serial, holder) in known.remaining(&serials) {
         anstream::eprintln!("warning: {holder} also has the certificate {serial}, which is not withdrawn");
     }
@@ -59,22 +65,6 @@ pub(super) async fn run(arguments: &WithdrawArguments) -> Result<Exit, CliError>
         remains.print()?;
     }
     Ok(Exit::Done)
-}
-
-/// Makes this client file refuse the cluster's exclusions, and adds them to the folder for a restore.
-pub(super) async fn record_exclusions(client: &Client, folder: Option<&ClusterFolder>) {
-    let recorded = match (client.exclusions().await, folder) {
-        (_, None) => Ok(()),
-        (Ok(exclusions), Some(folder)) => {
-            folder.record_exclusions(&exclusions).map_err(|error| error.to_string())
-        }
-        (Err(error), Some(_)) => Err(error.to_string()),
-    };
-    if let Err(error) = recorded {
-        anstream::eprintln!(
-            "warning: the cluster's folder has not recorded this ({error}); run `twinsite backup`"
-        );
-    }
 }
 
 /// The certificates of the nodes, of the caller, and of the cluster folder.

@@ -5,7 +5,7 @@ use crate::client_file::{ClientFile, client};
 use crate::commands::connect::stored_spec;
 use crate::error::CliError;
 use twinsite_api::{Client, ErrorReason};
-use twinsite_model::{ClusterSpec, Generation};
+use twinsite_model::{ClusterSpec, Exclusions, Generation};
 use twinsite_node_config::config::read_cluster_text;
 use twinsite_node_config::live_credentials;
 
@@ -15,12 +15,28 @@ pub(super) fn folder_client(folder: &ClusterFolder, file: &ClientFile) -> Result
     client(file)
 }
 
-/// Adds the cluster's exclusions to those of the folder.
-pub(super) async fn sync_exclusions(folder: &ClusterFolder, client: &Client) -> Result<(), CliError> {
+/// Returns the cluster's exclusions.
+pub(super) async fn cluster_exclusions(client: &Client) -> Result<Exclusions, CliError> {
     match client.exclusions().await {
         // A version that cannot withdraw certificates lacks the call.
-        Err(error) if error.reason == ErrorReason::InvalidArgument => Ok(()),
-        answer => Ok(folder.record_exclusions(&answer?)?),
+        Err(error) if error.reason == ErrorReason::InvalidArgument => Ok(Exclusions::default()),
+        answer => Ok(answer?),
+    }
+}
+
+/// Adds the cluster's exclusions to those of the folder.
+pub(super) async fn sync_exclusions(folder: &ClusterFolder, client: &Client) -> Result<(), CliError> {
+    Ok(folder.record_exclusions(&cluster_exclusions(client).await?)?)
+}
+
+/// Records the exclusions after a command has added one. It makes no call, because the command may have excluded the
+/// caller, or the node that took its calls.
+pub(super) fn record_exclusions(client: &Client, folder: Option<&ClusterFolder>, exclusions: &Exclusions) {
+    client.exclude(exclusions);
+    if let Some(Err(error)) = folder.map(|folder| folder.record_exclusions(exclusions)) {
+        anstream::eprintln!(
+            "warning: the cluster's folder has not recorded this ({error}); run `twinsite backup`"
+        );
     }
 }
 

@@ -1,6 +1,7 @@
 //! `twinsite members`: lists, adds, removes and replaces members.
 
-use super::certificates_withdraw::{find_folder, record_exclusions};
+use super::certificates_withdraw::find_folder;
+use super::folder_sync::{cluster_exclusions, record_exclusions};
 use super::new_hosts::{add_at_site, put_node, replace};
 use super::remains::NodeRemains;
 use super::retire::{ASK_EVERY, retire};
@@ -41,8 +42,10 @@ pub(crate) async fn remove(arguments: &RemoveArguments) -> Result<Exit, CliError
         }
         remains = remains_of(&client, node, name).await?;
     }
+    let (folder, mut exclusions) = (find_folder(None, &file)?, cluster_exclusions(&client).await?);
     let revision = retire(&client, node, name).await?;
-    record_exclusions(&client, find_folder(None, &file)?.as_ref()).await;
+    exclusions.removed.insert(node, name.parse().ok());
+    record_exclusions(&client, folder.as_ref(), &exclusions);
     if arguments.client.json {
         output::json(&json!({ "revision": revision.0, "remains": remains.json() }))?;
     } else {

@@ -117,7 +117,10 @@ pub(super) async fn add_at_site(
             )));
         }
         None => {
-            let new = sibling(&known, site, client.next_node_id().await?, address)?;
+            // The files of a removed host outlast it, and fit only its address.
+            let is_free =
+                |name: &NodeName| folder.former_node(name).is_none_or(|former| former.peer.ip() == address);
+            let new = sibling(&known, site, client.next_node_id().await?, address, is_free)?;
             let new = NodeSpec { provider_server: arguments.server.clone(), ..new };
             put_node(&client, &new).await?;
             output::line(&format!("{} has the id {}", new.name, new.id))?;
@@ -129,7 +132,7 @@ pub(super) async fn add_at_site(
 }
 
 /// Returns a new node with the next free name of a site, and the kind and ports of another node.
-fn sibling(spec: &ClusterSpec, site: &SiteName, id: NodeId, address: IpAddr) -> Result<NodeSpec, CliError> {
+fn sibling(spec: &ClusterSpec, site: &SiteName, id: NodeId, address: IpAddr, is_free: impl Fn(&NodeName) -> bool) -> Result<NodeSpec, CliError> {
     let Some(is_witness) = spec.site(site).map(|site| site.witness) else {
         let known: Vec<_> = spec.sites.iter().map(|site| site.name.as_str()).collect();
         return Err(CliError::Usage(format!(
@@ -137,9 +140,8 @@ fn sibling(spec: &ClusterSpec, site: &SiteName, id: NodeId, address: IpAddr) -> 
             known.join(", ")
         )));
     };
-    let mut names =
-        (1..=spec.nodes.len() + 1).filter_map(|number| NodeName::new(format!("{site}-{number}")).ok());
-    let name = names.find(|name| spec.node_named(name).is_none());
+    let mut names = (1..=u16::MAX).filter_map(|number| NodeName::new(format!("{site}-{number}")).ok());
+    let name = names.find(|name| spec.node_named(name).is_none() && is_free(name));
     let model = spec
         .nodes
         .iter()

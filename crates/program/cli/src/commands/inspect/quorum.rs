@@ -61,7 +61,13 @@ impl NodeSurvey {
             );
         }
         let (all, missing) = (view.voters().count(), view.missing_voters());
-        if !self.has_quorum() && !missing.is_empty() {
+        if self.views.iter().all(|view| view.response.revision == 0) && all == 0 {
+            lines.push(
+                "  to do      no node that answers has joined a cluster: start a majority of the voters; a new \
+                 cluster needs `bootstrap = true` in the node.toml of one of them"
+                    .to_owned(),
+            );
+        } else if !self.has_quorum() && !missing.is_empty() {
             let needed = all / 2 + 1;
             let there = all - missing.len();
             lines.push(format!(
@@ -174,6 +180,14 @@ mod tests {
             "{notice}"
         );
         assert!(NodeSurvey::of(Vec::new()).is_none());
+    }
+
+    #[test]
+    fn a_cluster_that_is_not_founded_names_its_remedy() {
+        let mut empty = answer(2, &[], 0, false);
+        empty.1.health.as_mut().unwrap().members.clear();
+        let notice = NodeSurvey::of(vec![empty]).unwrap().notice();
+        assert!(notice.contains("`bootstrap = true`") && !notice.contains("recover"), "{notice}");
     }
 
     #[test]

@@ -31,10 +31,12 @@ impl CallerAuthoriser {
 
     /// Returns the principal of the caller's certificate, if it may call the public API.
     pub(crate) fn caller(&self, certificates: &[CertificateDer<'_>]) -> Result<Principal, ApiError> {
-        self.raft.membership_check().check_chain(certificates).map_err(denied)?;
+        self.raft.membership_check().check_chain(certificates).map_err(|it| self.denied(it, certificates))?;
         match caller(&self.cluster, certificates)? {
             // It is excluded only when it has left the Raft membership, but its rights end before that.
-            Principal::Node(node) if self.raft.is_retired(node) => Err(denied(Exclusion::Removed(node))),
+            Principal::Node(node) if self.raft.is_retired(node) => {
+                Err(self.denied(Exclusion::Removed(node), certificates))
+            }
             holder => Ok(holder),
         }
     }
@@ -49,18 +51,22 @@ impl CallerAuthoriser {
             match (port, self.raft.membership_check().check_chain(&certificates)) {
                 (_, Ok(())) | (Port::Peer, Err(Exclusion::Removed(_))) => Ok(request),
                 (Port::Peer, Err(exclusion)) => Err(Status::permission_denied(exclusion.to_string())),
-                (Port::Api, Err(exclusion)) => Err(denied(exclusion).into()),
+                (Port::Api, Err(exclusion)) => Err(self.denied(exclusion, &certificates).into()),
             }
         }
     }
-}
 
-fn denied(exclusion: Exclusion) -> ApiError {
-    let consequence = match exclusion {
-        Exclusion::Withdrawn { .. } => {
-            "run `twinsite credentials issue` on the host that has the cluster's folder to issue a new one"
-        }
-        Exclusion::Removed(_) => "its certificate is no longer accepted",
-    };
-    ApiError::new(ErrorReason::PermissionDenied, format!("{exclusion}: {consequence}"))
+    fn denied(&self, exclusion: Exclusion, certificates: &[CertificateDer<'_>]) -> ApiError {
+        let consequence = match (&exclusion, caller(&self.cluster, certificates)) {
+            (Exclusion::Removed(_), _) => "its certificate is no longer accepted",
+            // A node that forwards a call passes this text on to its own caller.
+            (Exclusion::Withdrawn { .. }, Ok(Principal::Node(_))) => {
+                "its node is cut off; call another node, with a person's client file"
+            }
+            (Exclusion::Withdrawn { .. }, _) => {
+                "run `twinsite credentials issue` on the host that has the cluster's folder to issue a new one"
+            }
+        };
+        ApiError::new(ErrorReason::PermissionDenied, format!("{exclusion}: {consequence}"))
+    }
 }

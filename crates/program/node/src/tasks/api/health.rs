@@ -49,6 +49,8 @@ impl NodeBackend {
             let round_trip_us = u64::try_from(self.shared.peers.round_trip(*node)?.as_micros()).ok()?;
             Some(v1::Link { node: node.0, node_name: name(*node), round_trip_us })
         };
+        // Without a quorum, no leader can tell why the others refuse this node.
+        let isolation = self.shared.readiness.get().err().filter(|why| !why.is_empty() && !self.quorum().0);
         v1::ClusterHealth {
             node: self.shared.me.0,
             node_name: self.shared.name.to_string(),
@@ -64,7 +66,7 @@ impl NodeBackend {
             redis: reported::redis_servers(&state, &reports),
             hears: peers.iter().map(|node| node.0).collect(),
             links: peers.iter().filter_map(link).collect(),
-            diagnosis: self.shared.faults.all().into_values().collect(),
+            diagnosis: self.shared.faults.all().into_values().chain(isolation).collect(),
             alarms: alarms.iter().map(|alarm| alarm_to_pb(alarm, &name)).collect(),
         }
     }

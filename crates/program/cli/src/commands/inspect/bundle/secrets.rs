@@ -58,7 +58,7 @@ impl Secrets {
                 }
             }
             (None, Value::Array(items)) if resolved["items"].is_object() => {
-                items.iter_mut().for_each(|item| self.mask(item, &resolved["items"], outer, root));
+                for item in items { self.mask(item, &resolved["items"], outer, root); }
             }
             (None, Value::Object(table)) => {
                 for (name, value) in table {
