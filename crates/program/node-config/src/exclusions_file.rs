@@ -46,7 +46,7 @@ fn serial<'de, D: Deserializer<'de>>(deserializer: D) -> Result<CertificateSeria
     String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
 }
 
-/// Reads the file. A missing file excludes nobody. Any other failure is an error, and so is a dangling link.
+/// Reads the file. A missing file is an empty list. Any other failure is an error, and so is a dangling link.
 pub fn read(path: &Path) -> Result<Exclusions, FileError> {
     if path.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
         return Ok(Exclusions::default());

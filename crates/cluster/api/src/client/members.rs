@@ -1,4 +1,4 @@
-//! What a client learns about the members: their addresses, and the servers that it must refuse.
+//! A client's knowledge of the members: their addresses, and the servers that it must refuse.
 //!
 //! A removed host still has a valid certificate, and may claim anything. So a client asks several nodes for their
 //! exclusions before its first call.

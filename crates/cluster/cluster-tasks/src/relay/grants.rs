@@ -1,4 +1,4 @@
-//! What a relay link may do: only a candidate of an address relays for it, and only at the address's own ports.
+//! The permissions of a relay link: only a candidate of an address relays for it, and only at the address's own ports.
 
 use super::addresses::can_keep;
 use super::link::RelayMessage;

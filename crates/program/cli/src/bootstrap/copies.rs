@@ -53,7 +53,7 @@ impl ClusterFolder {
             _ => {
                 if let Some(copy) = Self::replace(path, text)? {
                     self.warn(&format!(
-                        "{} is generated anew; its former text is in {}",
+                        "{} is generated again; its former text is in {}",
                         path.display(),
                         copy.display()
                     ));

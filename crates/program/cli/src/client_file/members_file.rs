@@ -1,4 +1,4 @@
-//! `client.toml.members`: what commands have learnt about the members.
+//! `client.toml.members`: the members and exclusions that commands have learnt.
 //!
 //! Each line is a member's API address, or a word and its value. Older versions read only the addresses.
 

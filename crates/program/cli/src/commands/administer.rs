@@ -10,7 +10,7 @@ pub(crate) mod maintenance;
 pub(crate) mod members;
 pub(crate) mod new_hosts;
 pub(crate) mod recover;
-pub(crate) mod restore_guard;
 pub(crate) mod remains;
+pub(crate) mod restore_guard;
 mod retire;
 pub(crate) mod server_certificates;

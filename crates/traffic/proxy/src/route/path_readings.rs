@@ -73,7 +73,8 @@ impl<'a> Aliases<'a> {
                 _ => None,
             });
             for index in &files.index {
-                let names = added.clone().filter_map(|ending| index.strip_suffix(ending)).chain([index.as_str()]);
+                let names =
+                    added.clone().filter_map(|ending| index.strip_suffix(ending)).chain([index.as_str()]);
                 stems.extend(names.filter_map(|name| file.strip_suffix(name)?.strip_suffix('/')));
                 endings.push(Cow::Owned(format!("/{index}")));
             }

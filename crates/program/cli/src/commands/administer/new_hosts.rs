@@ -132,7 +132,13 @@ pub(super) async fn add_at_site(
 }
 
 /// Returns a new node with the next free name of a site, and the kind and ports of another node.
-fn sibling(spec: &ClusterSpec, site: &SiteName, id: NodeId, address: IpAddr, is_free: impl Fn(&NodeName) -> bool) -> Result<NodeSpec, CliError> {
+fn sibling(
+    spec: &ClusterSpec,
+    site: &SiteName,
+    id: NodeId,
+    address: IpAddr,
+    is_free: impl Fn(&NodeName) -> bool,
+) -> Result<NodeSpec, CliError> {
     let Some(is_witness) = spec.site(site).map(|site| site.witness) else {
         let known: Vec<_> = spec.sites.iter().map(|site| site.name.as_str()).collect();
         return Err(CliError::Usage(format!(

@@ -1,4 +1,4 @@
-//! What remains after a node is removed or its certificate is withdrawn: its connections, and the secrets that it knew.
+//! The remains of a removed or withdrawn node: its connections, and the secrets that it knew.
 
 use crate::error::CliError;
 use crate::output;

@@ -58,7 +58,9 @@ impl Secrets {
                 }
             }
             (None, Value::Array(items)) if resolved["items"].is_object() => {
-                for item in items { self.mask(item, &resolved["items"], outer, root); }
+                for item in items {
+                    self.mask(item, &resolved["items"], outer, root);
+                }
             }
             (None, Value::Object(table)) => {
                 for (name, value) in table {
