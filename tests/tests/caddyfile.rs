@@ -250,8 +250,15 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
     // A node may use a verdict later than the leader shows it.
     let deadline = Instant::now() + Duration::from_mins(1);
     for node in [one, other] {
-        while service.through(node, "/").await.instance() != service.place("gra-1").name.as_str() {
-            assert!(Instant::now() < deadline, "{node} does not use the first upstream");
+        while let page = service.through(node, "/").await
+            && page.instance() != service.place("gra-1").name.as_str()
+        {
+            let status = || service.lab.ask(&["status"]).out;
+            assert!(
+                Instant::now() < deadline,
+                "{node} does not use the first upstream: {page:?}\n{}",
+                status()
+            );
         }
     }
     let (probes_before, known_well) = (probes(&service.through(one, "/").await), Instant::now());

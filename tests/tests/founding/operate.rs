@@ -163,6 +163,17 @@ impl Operator {
         self.types("twinsite backup", &[]);
     }
 
+    fn exclude_a_stolen_host(&mut self) {
+        let output = self.types("twinsite credentials withdraw gra-1", &[]);
+        assert!(output.contains("gra-1 is cut off"), "{output}");
+        self.types("twinsite members remove gra-1", &[]);
+        self.wait("members list", "four members", |members| members.as_array().unwrap().len() == 4);
+        self.hosts.lose(HOSTS[0]);
+        self.hosts.run(HOSTS[0], "rm -r /etc/twinsite/*");
+        let replace = self.line("twinsite members replace");
+        self.bring_up(replace, HOSTS[0], 8);
+    }
+
     fn recover_on_sbg_1(&mut self) {
         let survivor = HOSTS[2];
         self.hosts.run(survivor, "systemctl stop twinsite-node");
@@ -189,6 +200,7 @@ fn the_operators_page_works_as_typed() {
     operator.manage_certificates();
     operator.restart_a_host();
     operator.change_hosts();
+    operator.exclude_a_stolen_host();
     operator.recover_on_sbg_1();
     // The test of the package covers its installation.
     operator.line("apt install");
