@@ -117,12 +117,7 @@ fn inspect(
     // A fault that exists already must not block a repair, or an unrelated change.
     later.retain(|ip, why| now.get(ip) != Some(why));
     let routes = spec.routes.iter().filter(|_| shared.proxy.is_some() && wanted.is_none());
-    // Many routes may share a folder, and the report has a deadline.
-    let mut of_roots = BTreeMap::new();
-    let digests = routes.filter_map(|route| {
-        let root = &route.files.as_ref()?.root;
-        Some((route.name.to_string(), of_roots.entry(root).or_insert_with(|| digest(root)).clone()?))
-    });
+    let roots = routes.filter_map(|route| Some((route.name.as_str(), &*route.files.as_ref()?.root)));
     let heartbeat = config.notify.heartbeat.iter().map(|_| "heartbeat".to_owned());
     let unable = now.iter().map(|(ip, why)| format!("floating IP `{ip}`: {why}"));
     let no_relay = shared.relay.as_ref().and_then(|host| host.obstacle.as_ref());
@@ -131,7 +126,7 @@ fn inspect(
         version: env!("CARGO_PKG_VERSION").to_owned(),
         notification_targets: local_targets(&config.notify).keys().into_iter().chain(heartbeat).collect(),
         credentials: credentials(shared, config),
-        route_files: digests.collect(),
+        route_files: route_digests(roots, digest).collect(),
         setup_problems: unusable_targets(shared, config, spec)
             .chain(missing_vote(shared, spec))
             .chain(no_relay)
@@ -201,6 +196,17 @@ fn obstacles(config: &NodeConfig, spec: &ClusterSpec, me: NodeId) -> BTreeMap<St
     found.collect()
 }
 
+/// Returns the digest of each route's folder. Many routes may share a folder, and the report has a deadline.
+fn route_digests<'r>(
+    roots: impl Iterator<Item = (&'r str, &'r Path)>,
+    mut digest: impl FnMut(&Path) -> Option<String>,
+) -> impl Iterator<Item = (String, String)> {
+    let mut known = BTreeMap::new();
+    roots.filter_map(move |(route, root)| {
+        Some((route.to_owned(), known.entry(root).or_insert_with(|| digest(root)).clone()?))
+    })
+}
+
 /// Returns a digest of the names and sizes of the files below a directory; `None` if it is unreadable or too large.
 fn digest(root: &Path) -> Option<String> {
     let (mut folders, mut files, mut entries) = (vec![root.to_owned()], BTreeMap::new(), 0);
@@ -222,6 +228,19 @@ fn digest(root: &Path) -> Option<String> {
 mod tests {
     use super::*;
     use std::fs;
+
+    #[test]
+    fn a_folder_of_many_routes_is_read_once() {
+        let roots = [("a", "/www"), ("b", "/large"), ("c", "/www"), ("d", "/large")];
+        let mut reads = 0;
+        let digests =
+            route_digests(roots.into_iter().map(|(route, root)| (route, Path::new(root))), |root| {
+                reads += 1;
+                (root == Path::new("/www")).then(|| "digest".to_owned())
+            });
+        assert_eq!(digests.map(|(route, _)| route).collect::<Vec<_>>(), ["a", "c"]);
+        assert_eq!(reads, 2);
+    }
 
     #[test]
     fn a_digest_follows_names_and_sizes_in_any_place() {
