@@ -234,9 +234,9 @@ impl EvaluationPass<'_> {
     /// Proposes the verdicts that differ from the committed ones. A new leader first waits for all reports.
     fn verdicts(&mut self) {
         let Some(view) = self.view() else { return };
-        let observers = view.observers();
+        let observers = view.voting_observers();
         let serving = self.spec.nodes.iter().filter(|node| node.kind.serves()).count();
-        if !view.settled() && observers.len() < serving {
+        if !view.settled() && observers.all.len() < serving {
             let settled = view.settled_at();
             self.wake_at(Some(settled));
             return;
@@ -254,7 +254,7 @@ impl EvaluationPass<'_> {
             };
             let name =
                 |node| index.node(spec, node).map_or_else(|| format!("node {node}"), |n| n.name.to_string());
-            leader_term.opinions.due(&observers, known, name)
+            leader_term.opinions.due(self.now, &observers, known, name)
         };
         if !due.is_empty() {
             self.propose(&Subject::Verdicts, vec![Command::SetVerdicts { verdicts: due }]);

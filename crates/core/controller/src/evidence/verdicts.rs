@@ -1,5 +1,5 @@
 //! Derives verdicts from health votes, by a majority of the live observers. One node's bad link therefore
-//! ejects no upstream.
+//! ejects no upstream. The owner's site decides a tie, because all clients come through it.
 //!
 //! The probes apply rise and fall; this module only counts votes. It recounts an upstream when one of its
 //! votes or its verdict changes, and all upstreams when the set of observers changes.
@@ -23,9 +23,21 @@ pub(crate) struct HealthVotes {
     counts: BTreeMap<NodeId, [usize; 2]>,
     changed: BTreeSet<UpstreamName>,
     /// The observers of the last count.
-    observers: BTreeSet<NodeId>,
+    observers: Observers,
+    /// The upstreams that only a tie would eject, each with the time at which it does.
+    ejections: BTreeMap<UpstreamName, BootTime>,
     /// Total number of votes examined, for the scaling tests.
     pub(crate) work: u64,
+}
+
+/// The nodes whose votes count.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Observers {
+    pub(crate) all: BTreeSet<NodeId>,
+    /// Those that decide a tie.
+    pub(crate) deciding: BTreeSet<NodeId>,
+    /// Time for which a tie must last before it ejects an upstream. Its rooms would outlast a shorter cut.
+    pub(crate) tie_delay: Duration,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -128,14 +140,15 @@ impl HealthVotes {
 
     /// Schedules a full recount, because the state may differ from the last count.
     pub(crate) fn count_all_again(&mut self) {
-        self.observers.clear();
+        self.observers = Observers::default();
     }
 
     /// Returns the verdicts that differ from `known`, counting only `observers`. `name` supplies node names
     /// for the evidence. Verdicts beyond the limit of one command stay for the next call.
     pub(crate) fn due(
         &mut self,
-        observers: &BTreeSet<NodeId>,
+        now: BootTime,
+        observers: &Observers,
         known: impl Fn(&UpstreamName) -> Option<Verdict>,
         name: impl Fn(NodeId) -> String,
     ) -> Vec<NewVerdict> {
@@ -143,33 +156,39 @@ impl HealthVotes {
             self.observers.clone_from(observers);
             self.changed = self.votes.keys().cloned().collect();
         }
+        let overdue = self.ejections.iter().filter(|(_, at)| now >= **at);
+        self.changed.extend(overdue.map(|(upstream, _)| upstream.clone()));
         let mut due = Vec::new();
         while due.len() < VERDICTS_MAX
             && let Some(upstream) = self.changed.pop_first()
         {
-            due.extend(self.differing(observers, &upstream, &known, &name));
+            due.extend(self.differing(now, &upstream, &known, &name));
         }
         due
     }
 
     fn differing(
         &mut self,
-        observers: &BTreeSet<NodeId>,
+        now: BootTime,
         upstream: &UpstreamName,
         known: &impl Fn(&UpstreamName) -> Option<Verdict>,
         name: &impl Fn(NodeId) -> String,
     ) -> Option<NewVerdict> {
+        let ejects_at = self.ejections.remove(upstream).unwrap_or(now + self.observers.tie_delay);
         let votes = self.votes.get(upstream)?;
         self.work += votes.len() as u64;
-        let known = known(upstream)?;
-        let counted = || votes.iter().filter(|(node, _)| observers.contains(node));
-        let good = counted().filter(|(_, vote)| vote.healthy).count();
-        let bad = counted().count() - good;
-        let health = verdict(observers.len(), good, bad)?;
-        if health == known {
+        let tally = Tally::of(votes, &self.observers.all);
+        let deciding = if tally.is_tie() { Tally::of(votes, &self.observers.deciding) } else { tally };
+        let health = deciding.majority()?;
+        if health == known(upstream)? {
             return None;
         }
-        Some(NewVerdict { upstream: upstream.clone(), health, evidence: evidence(votes, observers, name) })
+        if tally.is_tie() && health == Verdict::Unhealthy && now < ejects_at {
+            self.ejections.insert(upstream.clone(), ejects_at);
+            return None;
+        }
+        let evidence = evidence(votes, &self.observers.all, name);
+        Some(NewVerdict { upstream: upstream.clone(), health, evidence })
     }
 
     /// Returns the latest probe results of these observers, for each upstream.
@@ -203,16 +222,34 @@ fn evidence(
     votes.iter().filter(|(node, _)| observers.contains(node)).take(EVIDENCE_MAX).map(line).collect()
 }
 
-/// Returns the majority vote of the live observers. Returns `None` without a majority, and the verdict then
-/// stays unchanged.
-fn verdict(observers: usize, good: usize, bad: usize) -> Option<Verdict> {
-    let quorum = observers / 2 + 1;
-    if good >= quorum {
-        Some(Verdict::Healthy)
-    } else if bad >= quorum {
-        Some(Verdict::Unhealthy)
-    } else {
-        None
+/// The votes of some observers on one upstream.
+#[derive(Clone, Copy)]
+struct Tally {
+    observers: usize,
+    good: usize,
+    bad: usize,
+}
+
+impl Tally {
+    fn of(votes: &BTreeMap<NodeId, Vote>, observers: &BTreeSet<NodeId>) -> Self {
+        let counted = || votes.iter().filter(|(node, _)| observers.contains(node));
+        let good = counted().filter(|(_, vote)| vote.healthy).count();
+        Self { observers: observers.len(), good, bad: counted().count() - good }
+    }
+
+    const fn is_tie(self) -> bool {
+        self.good == self.bad && self.good + self.bad == self.observers
+    }
+
+    /// Returns `None` without a majority. The verdict then stays unchanged.
+    const fn majority(self) -> Option<Verdict> {
+        if 2 * self.good > self.observers {
+            Some(Verdict::Healthy)
+        } else if 2 * self.bad > self.observers {
+            Some(Verdict::Unhealthy)
+        } else {
+            None
+        }
     }
 }
 
@@ -247,8 +284,9 @@ mod tests {
     }
 
     fn due(opinions: &mut HealthVotes, nodes: &[u64], known: Verdict) -> Vec<(UpstreamName, Verdict)> {
-        let observers = nodes.iter().copied().map(NodeId).collect();
-        let due = opinions.due(&observers, |_| Some(known), |node| format!("n{node}"));
+        let observers =
+            Observers { all: nodes.iter().copied().map(NodeId).collect(), ..Observers::default() };
+        let due = opinions.due(NOW, &observers, |_| Some(known), |node| format!("n{node}"));
         due.into_iter().map(|verdict| (verdict.upstream, verdict.health)).collect()
     }
 
@@ -273,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tie_keeps_the_verdict_until_an_observer_drops_out() {
+    fn an_undecided_tie_keeps_the_verdict_until_an_observer_drops_out() {
         let mut opinions = HealthVotes::default();
         opinions.take(NOW, &report(1, &[("m1", false)]));
         opinions.take(NOW, &report(2, &[("m1", true)]));

@@ -2,6 +2,7 @@
 
 use super::index::{Index, SiteHealth};
 use super::leader_term::LeaderTerm;
+use super::verdicts::Observers;
 use crate::report::{FloatingIpView, NodeReport};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -55,6 +56,20 @@ impl<'a> View<'a> {
     pub(crate) fn observers(&self) -> BTreeSet<NodeId> {
         let serving = self.spec.nodes.iter().filter(|node| node.kind.serves()).map(|node| node.id);
         serving.filter(|node| self.fresh_report(*node).is_some()).collect()
+    }
+
+    /// Returns the observers, and those that decide a tie of their votes. These are at the site of all owners.
+    pub(crate) fn voting_observers(&self) -> Observers {
+        let owners = self.spec.floating_ips.iter().filter_map(|ip| self.owner(&ip.name));
+        let sites: BTreeSet<_> = owners.filter_map(|owner| self.site_of(owner.node)).collect();
+        let decides = |node: &&NodeId| {
+            let is_at_owners = sites.len() == 1 && self.site_of(**node) == sites.first().copied();
+            // A node that reaches no upstream is at fault itself, and loses the address.
+            is_at_owners && self.leader_term.opinions.has_good_vote(**node) == Some(true)
+        };
+        let all = self.observers();
+        let deciding = all.iter().filter(decides).copied().collect();
+        Observers { all, deciding, tie_delay: self.timing.detection_time().max(self.index.probe_round()) }
     }
 
     pub(crate) fn node(&self, node: NodeId) -> Option<&'a NodeSpec> {

@@ -92,7 +92,7 @@ fn owner_alarms(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Alarm
     let drift = found.iter().filter(|it| it.evidence.is_from_observers()).find_map(|it| match it.impact {
         Impact::NotServed => Some(Drift::OutsideSilent),
         Impact::PortSilent(port) => Some(Drift::PortSilent { port }),
-        Impact::Lossy => Some(Drift::OutsideLossy),
+        Impact::BlackHole | Impact::Lossy => Some(Drift::OutsideLossy),
         Impact::Unconfirmed | Impact::Served => None,
     });
     let mut outages =

@@ -91,7 +91,7 @@ fn headline(view: &View<'_>, me: NodeId) -> Headline {
             return Headline::Alarm(Alarm::Drift { ip: ip.clone(), what: Drift::PortSilent { port } });
         }
         (_, Some(operation)) => return Headline::Moving(operation.ip.clone(), operation.target),
-        (Some((Impact::Lossy, ip)), _) => return Headline::Lossy(ip.clone()),
+        (Some((Impact::BlackHole | Impact::Lossy, ip)), _) => return Headline::Lossy(ip.clone()),
         _ => {}
     }
     if let Some(alarm) = view.leader_term.alarms.iter().find(|alarm| alarm.is_critical()) {

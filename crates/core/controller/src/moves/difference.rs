@@ -20,6 +20,8 @@ const ATTEMPT_DELAY: Duration = Duration::from_mins(1);
 const BACK_OFF: [Duration; 3] = [Duration::from_mins(1), Duration::from_mins(4), Duration::from_mins(10)];
 /// Time without a move that resets the back-off.
 const QUIET: Duration = Duration::from_hours(1);
+/// The line in a move's evidence that marks it as an attempt. Stored histories contain it, so it must stay the same.
+pub(crate) const ATTEMPT: &str = "only probes from outside show this fault";
 
 /// A fault of the owner, with the candidates that are better.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -140,7 +142,7 @@ impl Difference {
         let moves = moves.filter(|made| matches!(made.reason, Reason::Unreachable | Reason::SiteUnhealthy));
         let mut later = view.wall();
         let recent: Vec<_> = moves
-            .filter_map(|made| Some((made.from.as_ref()?.node, made.ended?.0, made.reason)))
+            .filter_map(|made| Some((made.from.as_ref()?.node, made.ended?.0, made)))
             .take_while(|(_, at, _)| std::mem::replace(&mut later, *at).since(*at) < QUIET)
             .collect();
         let losses = || recent.iter().filter(|(from, ..)| *from == node);
@@ -149,7 +151,8 @@ impl Difference {
         // Failing probes get one attempt if it costs calls to a provider, or connections that work.
         let is_costly = evidence.is_from_observers()
             && (ip.provider.is_routed() || Outside::of(view, ip).has_traffic_despite(&self.finding));
-        let attempt = recent.iter().find(|(.., reason)| is_costly && *reason == Reason::Unreachable);
+        let attempt =
+            recent.iter().find(|(.., made)| is_costly && made.evidence.iter().any(|line| line == ATTEMPT));
         own.max(attempt.map(|(_, at, _)| at.plus(QUIET))).filter(|until| view.wall() < *until)
     }
 }

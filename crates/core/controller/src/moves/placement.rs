@@ -4,7 +4,7 @@ use super::crash_loop;
 use super::difference::{self, Difference};
 use super::rule_result::RuleResult;
 use super::rules::{self, MoveUrgency};
-use crate::evidence::grade::{self, Evidence, Impact};
+use crate::evidence::grade::{self, Evidence, Grade, Impact};
 use crate::evidence::view::View;
 use crate::feedback::notice::Decision;
 use crate::lease::messages::ReleaseSource;
@@ -111,6 +111,29 @@ pub(crate) struct Preference<'a> {
     pub(crate) last: Option<NodeId>,
     /// A program version that crashes its nodes. Nodes with other versions come first.
     pub(crate) fatal_version: Option<&'a str>,
+}
+
+/// The rank of a candidate. The fields are compared in this order, and the lowest rank is the best.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(clippy::struct_excessive_bools, reason = "each one is an independent criterion")]
+struct Rank {
+    /// The grade of a fault that another candidate does not share.
+    drawback: Option<Reverse<Grade>>,
+    /// It had the address, and did not serve it.
+    has_failed: bool,
+    is_unprepared: bool,
+    runs_fatal_version: bool,
+    is_last_choice: bool,
+    is_at_unhealthy_site: bool,
+    lacks_store: bool,
+    is_degraded: bool,
+    is_not_first_choice: bool,
+    /// After a failure the other site is next, because the fault may affect the whole site.
+    is_at_failed_site: bool,
+    is_at_other_site: bool,
+    /// The position of its site in the address's `sites`.
+    site_position: usize,
+    id: NodeId,
 }
 
 /// Decides the placement of an address without a running move.
@@ -263,12 +286,15 @@ fn owner_ineligible(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Opti
 fn broken_owner(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
     let difference = difference::due(view, ip)?;
     let (name, why) = (view.name(owner.node), &difference.finding.why);
-    let cause = match difference.finding.evidence {
+    let mut cause = match difference.finding.evidence {
         Evidence::Site => Cause::served(Reason::SiteUnhealthy, why.clone()),
         _ => {
             Cause::served(Reason::Unreachable, format!("{name} holds the address and cannot serve it: {why}"))
         }
     };
+    if difference.finding.evidence.is_from_observers() {
+        cause.evidence.push(difference::ATTEMPT.to_owned());
+    }
     Some(Cause { difference: Some(difference), ..cause })
 }
 
@@ -313,23 +339,22 @@ pub(crate) fn ranked<'a>(
     let failed_sites: BTreeSet<_> = view.spec.nodes.iter().filter(failed).map(|node| &node.site).collect();
     let version = |node: &NodeSpec| view.state.nodes.get(&node.id).map(|recorded| recorded.version.as_str());
     let rank = |node: &NodeSpec| {
-        let listed = sites.iter().position(|site| **site == node.site)?;
-        let away = preference.near.is_some_and(|near| *near != node.site);
-        Some((
-            (grade::drawback(view, ip, node.id).map(|found| Reverse(found.grade)), failed(&node)),
-            rules::unprepared(view, node).is_some(),
-            preference.fatal_version.is_some() && preference.fatal_version == version(node),
-            preference.last == Some(node.id),
-            view.health(&node.site).healthy < view.healthy_min(),
-            rules::lacks_store(view, node),
-            rules::is_degraded(view, node),
-            preference.first != Some(node.id),
-            // After a failure the other site is next: the fault may affect the whole site.
-            failed_sites.contains(&node.site),
-            away,
-            listed,
-            node.id,
-        ))
+        Some(Rank {
+            site_position: sites.iter().position(|site| **site == node.site)?,
+            drawback: grade::drawback(view, ip, node.id).map(|found| Reverse(found.grade)),
+            has_failed: failed(&node),
+            is_unprepared: rules::unprepared(view, node).is_some(),
+            runs_fatal_version: preference.fatal_version.is_some()
+                && preference.fatal_version == version(node),
+            is_last_choice: preference.last == Some(node.id),
+            is_at_unhealthy_site: view.health(&node.site).healthy < view.healthy_min(),
+            lacks_store: rules::lacks_store(view, node),
+            is_degraded: rules::is_degraded(view, node),
+            is_not_first_choice: preference.first != Some(node.id),
+            is_at_failed_site: failed_sites.contains(&node.site),
+            is_at_other_site: preference.near.is_some_and(|near| *near != node.site),
+            id: node.id,
+        })
     };
     let owners = view.spec.nodes.iter().filter(|node| node.kind.may_own());
     let mut ranked: Vec<_> = owners.filter_map(|node| Some((rank(node)?, node))).collect();

@@ -13,9 +13,9 @@ use twinsite_model::{NodeId, State};
 pub(crate) struct Network {
     /// The node that probes through a router; `None` if no node measures the network.
     pub(crate) far_observer: Option<NodeId>,
-    /// Nodes of release `13dacd4d`, which measures no paths.
+    /// Nodes of version 0.13, which measures no paths.
     pub(crate) older: BTreeSet<NodeId>,
-    /// Nodes of release `a05f5d55`, which reports neither single ports nor traffic.
+    /// Nodes of version 0.14, which reports neither single ports nor traffic.
     pub(crate) without_ports: BTreeSet<NodeId>,
     /// Hosts that no other host reaches.
     pub(crate) cut_off: BTreeSet<NodeId>,
@@ -42,6 +42,8 @@ pub(crate) struct Network {
     pub(crate) lossy: BTreeSet<NodeId>,
     /// Nodes that reach no upstream.
     pub(crate) without_upstreams: BTreeSet<NodeId>,
+    /// Whether each node reaches only the upstreams of its own site.
+    pub(crate) are_sites_apart: bool,
     /// Nodes that clients have filled.
     pub(crate) full: BTreeSet<NodeId>,
     /// Nodes that carry much traffic.
@@ -55,7 +57,8 @@ impl Network {
     pub(crate) fn observe(&mut self, state: &State, now: Duration, report: &mut NodeReport) {
         let (me, spec) = (report.node, state.spec.as_ref().unwrap());
         for vote in report.upstreams.iter_mut().flatten() {
-            vote.healthy &= !self.without_upstreams.contains(&me);
+            let is_local = spec.upstream(&vote.upstream).unwrap().site == spec.node(me).unwrap().site;
+            vote.healthy &= !self.without_upstreams.contains(&me) && (is_local || !self.are_sites_apart);
         }
         if self.far_observer.is_none() {
             return;

@@ -4,7 +4,7 @@ use crate::cluster::{Cluster, GRA_1 as GRA, SBG_1 as SBG, WITNESS, ip, move_requ
 use std::time::Duration;
 use twinsite_controller::PathFault::{GatewaySilent, LostRoute, NoCarrier, NoRoute};
 use twinsite_controller::{Alarm, Grade, OperatorAction, PathFault, Severity};
-use twinsite_model::{BootTime, MoveKind, MoveTarget, NodeId, Outcome, Profile, SafetyRule};
+use twinsite_model::{BootTime, MoveKind, MoveTarget, NodeId, Outcome, Profile, SafetyRule, Verdict};
 
 const SECOND: Duration = Duration::from_secs(1);
 const BOTH: [NodeId; 2] = [GRA, SBG];
@@ -78,6 +78,9 @@ situations! {
         => [Good, Good], STAYS, READY, [];
     only_https_was_ever_open: |c| { *c = with_only_https(); }
         => [Good, Good], STAYS, WARNING, ["node-degraded port 80"];
+
+    sites_lose_each_other: |c| { c.network.are_sites_apart = true; }
+        => [Good, Impaired], STAYS, WARNING, ["site-unhealthy"];
 
     // Doubt about the standby.
     firewalls_are_tightened: |c| { c.network.tightened.extend(BOTH); }
@@ -326,4 +329,60 @@ fn a_leader_that_hears_no_majority_does_not_judge_the_service() {
     cluster.silent.extend(BOTH);
     cluster.run(20 * SECOND);
     assert_alarms(&cluster, &["redundancy-lost", "no-standby"]);
+}
+
+fn unhealthy_sites(cluster: &Cluster) -> Vec<&str> {
+    let state = &cluster.core.state;
+    let upstreams = state.spec.iter().flat_map(|spec| &spec.upstreams);
+    let unhealthy = upstreams.filter(|upstream| state.verdict(&upstream.name) != Verdict::Healthy);
+    let mut sites: Vec<_> = unhealthy.map(|upstream| upstream.site.as_str()).collect();
+    sites.dedup();
+    sites
+}
+
+#[test]
+fn the_site_of_the_owner_decides_a_lasting_tie_of_health_votes() {
+    let mut cluster = cluster();
+    cluster.network.are_sites_apart = true;
+    cluster.run(10 * SECOND);
+    assert_eq!(unhealthy_sites(&cluster), ["sbg"]);
+
+    let request = move_request(MoveKind::Switchover, MoveTarget::Best, &[SafetyRule::TargetHealthy]);
+    cluster.request(OperatorAction::Move(request)).unwrap();
+    cluster.run_until("the end of the move", Cluster::is_settled);
+    assert_eq!(unhealthy_sites(&cluster), [""; 0], "the new owner's upstreams return immediately");
+    cluster.run(10 * SECOND);
+    assert_eq!(unhealthy_sites(&cluster), ["gra"]);
+}
+
+#[test]
+fn a_short_cut_or_an_owner_without_upstreams_ejects_none_of_the_other_site() {
+    let faults: [fn(&mut Cluster, u32); 2] = [
+        |cluster, second| cluster.network.are_sites_apart = second % 10 < 8,
+        // Its probes fail one after the other.
+        |cluster, second| {
+            cluster.network.are_sites_apart = true;
+            cluster.network.without_upstreams.extend((second == 2).then_some(GRA));
+        },
+    ];
+    for fault in faults {
+        let mut cluster = cluster();
+        for second in 0..30 {
+            fault(&mut cluster, second);
+            cluster.run(SECOND);
+            assert!(!unhealthy_sites(&cluster).contains(&"sbg"), "after {second} s");
+        }
+    }
+}
+
+#[test]
+fn a_move_for_a_lost_route_leaves_the_attempt_for_failing_probes() {
+    let mut cluster = cluster();
+    break_path(&mut cluster, GRA, LostRoute);
+    cluster.run_until("the first move", |cluster| cluster.owner_node() == Some(SBG) && cluster.is_settled());
+    cluster.network.faults.clear();
+    cluster.network.dropped.clear();
+    cluster.network.lossy.insert(SBG);
+    keep_traffic(&mut cluster);
+    cluster.run_until_within("the second move", 70 * SECOND, |cluster| cluster.owner_node() == Some(GRA));
 }

@@ -323,10 +323,12 @@ impl Plan {
         let Self { spec, every, network_conditions, disk, pace, drift_ppm, rooms, managed, .. } = self;
         let fault_kinds = self.lasting.map_or_else(|| self.fault_kinds.clone(), |only| vec![only]);
         format!(
-            "{} nodes, {} addresses, {}; {fault_kinds:?} every {every:?}; {network_conditions:?}; {disk:?}; {pace:?}; {rooms:?}; {managed:?}; clocks within {drift_ppm} ppm",
+            "{} nodes, {} addresses, {}; {fault_kinds:?} every {every:?}; {network_conditions:?}; {disk:?}; {pace:?}; {rooms:?}; {managed:?}; clocks within {drift_ppm} ppm; {:?}; {} failovers",
             spec.nodes.len(),
             spec.floating_ips.len(),
-            spec.profile
+            spec.profile,
+            self.host_probes,
+            spec.policy.failovers_max
         )
     }
 }

@@ -1,11 +1,14 @@
 //! Situations that random seeds once found. Each test injects its own faults, and asserts that its situation occurred.
 
+use super::faults::obstacles::Obstacle;
 use super::plan::Plan;
 use super::report::Run;
 use super::run_seed::SimulationRun;
 use crate::clock::{MS, TrueTime};
 use crate::runtime::{Executor, spawn};
+use std::sync::Arc;
 use twinsite_consensus::RaftStatus;
+use twinsite_controller::Severity;
 
 /// Starts the nodes, injects the faults, and requires that the cluster converges without breaking a rule.
 fn check(plan: Plan, inject_faults: impl FnOnce(&mut SimulationRun)) {
@@ -30,6 +33,16 @@ impl SimulationRun {
             assert!(Executor::now() < deadline, "timed out waiting for {what};{}", self.describe());
             self.run_with_requests(Executor::now() + MS);
         }
+    }
+
+    /// Waits until clients are served and no address moves. Returns the owner's index.
+    #[track_caller]
+    fn wait_for_service(&mut self, timeout: TrueTime) -> usize {
+        let ip = self.plan.spec.floating_ips[0].name.clone();
+        self.wait_for("the service", timeout, |cluster| {
+            cluster.is_served(&ip) && (0..cluster.nodes.len()).all(|node| !cluster.is_moving(node))
+        });
+        self.reached_node(&ip).unwrap()
     }
 
     fn raft_status(&self, node: usize) -> Option<RaftStatus> {
@@ -100,4 +113,39 @@ fn a_founder_without_its_disk_leaves_one_cluster() {
             cluster.wait_for("the founding", 20_000 * MS, |cluster| cluster.oracle.is_founded);
         });
     }
+}
+
+/// No probe shows a standby's black hole. The move to it must use up neither the attempt for failing probes nor the breaker.
+#[test]
+fn an_address_leaves_a_black_hole_after_a_lost_route() {
+    let mut plan = Plan::fixed(&[1, 2, 3, 4, 5]);
+    Arc::make_mut(&mut plan.spec).policy.failovers_max = 1;
+    check(plan, |cluster| {
+        assert_eq!(cluster.wait_for_service(10_000 * MS), 0);
+        cluster.run_with_requests(Executor::now() + 3_000 * MS);
+        cluster.nodes[0].kernel.obstruct(Some(Obstacle::NoRoute));
+        let ip = cluster.plan.spec.floating_ips[0].name.clone();
+        cluster.wait_for("the first move", 5_000 * MS, |cluster| cluster.reached_node(&ip) > Some(0));
+        let standby = cluster.reached_node(&ip).unwrap();
+        cluster.nodes[standby].kernel.obstruct(Some(Obstacle::BlackHole));
+        assert!(![0, standby].contains(&cluster.wait_for_service(12_000 * MS)));
+    });
+}
+
+/// Only the witness probes through the router. Its replacement has never reached the address.
+#[test]
+fn a_new_witness_makes_no_headline_good_while_clients_fail() {
+    check(Plan::fixed(&[1, 3, 5]), |cluster| {
+        let owner = cluster.wait_for_service(10_000 * MS);
+        cluster.run_with_requests(Executor::now() + 3_000 * MS);
+        assert_eq!(cluster.headline_severity(), Some(Severity::Good));
+        cluster.replace_disk(2);
+        cluster.nodes[owner].kernel.obstruct(Some(Obstacle::GatewayDrops));
+        // Traffic of the last two seconds still confirms the way through the router.
+        cluster.run_with_requests(Executor::now() + 2_100 * MS);
+        cluster.wait_for("the replacement", 10_000 * MS, |cluster| cluster.replacement.is_none());
+        for _ in 0..20 {
+            assert_ne!(cluster.headline_severity(), Some(Severity::Good));
+        }
+    });
 }

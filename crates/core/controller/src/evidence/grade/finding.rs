@@ -74,6 +74,8 @@ impl Evidence {
 pub(crate) enum Impact {
     NotServed,
     PortSilent(u16),
+    /// Connections open, but no large packet passes. No client gets a page or a TLS handshake.
+    BlackHole,
     Lossy,
     Unconfirmed,
     Served,

@@ -6,7 +6,7 @@ use crate::evidence::view::View;
 use crate::report::{FloatingIpView, OutsideView, PathQuality};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
+use twinsite_model::spec::{FloatingIpSpec, NodeKind, NodeSpec};
 use twinsite_model::{BootTime, DisabledRule, DisabledRules, NodeId, Outcome};
 
 /// Age up to which a new connection proves a port. Each one restarts the delay of a move, so a short time is enough.
@@ -23,6 +23,35 @@ const SAME_MOMENT: Duration = Duration::from_secs(5);
 const GRACE: Duration = Duration::from_secs(3);
 /// Time for which an owner announces an address again for an observer that is itself the suspect.
 const REPAIR_FOR: Duration = Duration::from_mins(1);
+
+/// How far the only failing observer of a probe is believed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Credibility {
+    /// Nothing speaks against the observer.
+    Uncontested,
+    /// The clients' traffic stopped when its probes began to fail.
+    ConfirmedByTraffic,
+    /// Clients still get data, so the fault is on the observer's side.
+    RefutedByTraffic,
+    /// Another observer succeeds, or this one fails at every host.
+    Doubtful,
+}
+
+impl Credibility {
+    fn counts(self) -> bool {
+        matches!(self, Self::Uncontested | Self::ConfirmedByTraffic)
+            || DisabledRules::for_thread().has(DisabledRule::ObserverAlwaysTrusted)
+    }
+}
+
+/// What the clients' traffic has done since an observer's probes began to fail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum TrafficTrend {
+    Continues,
+    StoppedWithProbes,
+    /// There was no traffic at that time.
+    Absent,
+}
 
 /// The evidence from outside about one address.
 pub(crate) struct Outside<'a> {
@@ -73,14 +102,34 @@ impl<'a> Outside<'a> {
             _ => Finding { impact: Impact::NotServed, ..finding },
         });
         let found: Vec<_> = silence.into_iter().chain(self.judge(Probe::Large)).collect();
-        if !found.is_empty() || self.is_reached() {
+        if !found.is_empty() {
             return found;
+        }
+        if self.is_reached() {
+            let awaited = self.new_observer().filter(|_| !self.passes_router());
+            let unconfirmed =
+                |node: &NodeSpec| Finding::unknown(&format!("{} has not reached it yet", node.name));
+            return awaited.map(unconfirmed).into_iter().collect();
         }
         let is_silent =
             !self.observers.is_empty() && self.observers.iter().all(|it| it.outside.token().is_none());
         let is_unserved = is_silent && (self.holder.is_none() || is_total);
         let impact = if is_unserved { Impact::NotServed } else { Impact::Unconfirmed };
         vec![Finding { impact, ..Finding::unknown("no probe from outside reaches the address") }]
+    }
+
+    /// Returns a node that may probe through the router, and has had no time yet to succeed or to raise a warning.
+    fn new_observer(&self) -> Option<&'a NodeSpec> {
+        let mut reporting =
+            self.view.spec.nodes.iter().filter(|node| self.view.fresh_report(node.id).is_some());
+        reporting.find(|node| match self.observers.iter().find(|it| it.node.id == node.id) {
+            Some(it) => {
+                !it.results.has_reached
+                    && it.results.beyond_router != Some(false)
+                    && !self.has_lasted(it, GRACE)
+            }
+            None => node.kind == NodeKind::Witness,
+        })
     }
 
     /// Judges one probe of the owner, as if the address had no other port.
@@ -94,18 +143,16 @@ impl<'a> Outside<'a> {
             .iter()
             .any(|it| it.reaches_a_host(probe) && (!needs_host || it.at_host(owner, probe).is_bad()));
         let is_everywhere = failing.iter().all(|it| it.fails_everywhere(probe));
-        if is_alone && self.is_suspect(first, probe, differs) {
+        if is_alone && !self.credibility(first, probe, differs).counts() {
             return None;
         }
         let names = failing.iter().map(|it| it.node.name.as_str()).collect::<Vec<_>>().join(", ");
         let Probe::Port(port) = probe else {
             let grade = if differs || !is_alone { Grade::Impaired } else { Grade::Unknown };
-            return Some(Finding::new(
-                grade,
-                Evidence::Loss,
-                Impact::Lossy,
-                format!("many large probes fail from {names}"),
-            ));
+            let is_black_hole = failing.iter().all(|it| it.results.quality == PathQuality::BlackHole);
+            let impact = if is_black_hole { Impact::BlackHole } else { Impact::Lossy };
+            let why = format!("many large probes fail from {names}");
+            return Some(Finding::new(grade, Evidence::Loss, impact, why));
         };
         let is_located = differs || !(is_alone || is_everywhere || is_routed);
         let detail = if let OutsideView::Silent { detail, .. } = first.outside {
@@ -137,30 +184,50 @@ impl<'a> Outside<'a> {
         self.observers.iter().filter(counts).collect()
     }
 
-    /// Whether the only failing observer is more likely at fault than the owner.
-    fn is_suspect(&self, observer: &Observer<'_>, probe: Probe, differs: bool) -> bool {
+    /// Judges the only failing observer. `differs`: the same probe reaches another host.
+    fn credibility(&self, observer: &Observer<'_>, probe: Probe, differs: bool) -> Credibility {
         let is_contradicted = self.reached_from(probe).is_some();
-        let is_doubtful = !differs && (is_contradicted || observer.fails_everywhere(probe));
-        let is_suspect = if probe == Probe::Large {
+        let trend = match probe {
+            Probe::Port(_) => self.traffic_trend(observer, probe),
             // Small packets of clients pass a black hole too.
-            let is_black_hole = observer.results.quality == PathQuality::BlackHole && !is_contradicted;
-            is_doubtful || (!is_black_hole && self.has_traffic(probe, TRAFFIC_CONFIRMS))
-        } else {
-            let since = observer.silent_since.unwrap_or(self.view.now - GRACE);
-            // Owner and observer count on different clocks, and their reports take different times.
-            let counted = self.view.now.since(since).min(2 * TRAFFIC_COUNTS);
-            let error =
-                self.view.timing.outlast(counted).saturating_sub(counted) + self.view.timing.round_trip_max();
-            let (before, after) = (since - SAME_MOMENT - error, since + error);
-            let (connected_at, acknowledged_at) = self.traffic_at(probe);
-            let goes_on =
-                connected_at.max(acknowledged_at) > Some(after) && self.has_traffic(probe, TRAFFIC_COUNTS);
-            // One short visit is no traffic that could stop.
-            let has_stopped = connected_at <= Some(after)
-                && acknowledged_at.is_some_and(|at| (before..=after).contains(&at));
-            goes_on || (is_doubtful && !has_stopped)
+            Probe::Large if observer.results.quality == PathQuality::BlackHole && !is_contradicted => {
+                TrafficTrend::Absent
+            }
+            Probe::Large if self.has_traffic(probe, TRAFFIC_CONFIRMS) => TrafficTrend::Continues,
+            Probe::Large => TrafficTrend::Absent,
         };
-        is_suspect && !DisabledRules::for_thread().has(DisabledRule::ObserverAlwaysTrusted)
+        match trend {
+            TrafficTrend::Continues => Credibility::RefutedByTraffic,
+            TrafficTrend::StoppedWithProbes => Credibility::ConfirmedByTraffic,
+            TrafficTrend::Absent if differs => Credibility::Uncontested,
+            TrafficTrend::Absent if is_contradicted || observer.fails_everywhere(probe) => {
+                Credibility::Doubtful
+            }
+            TrafficTrend::Absent => Credibility::Uncontested,
+        }
+    }
+
+    fn traffic_trend(&self, observer: &Observer<'_>, probe: Probe) -> TrafficTrend {
+        let since = observer.silent_since.unwrap_or(self.view.now - GRACE);
+        // Owner and observer count on different clocks, and their reports take different times.
+        let counted = self.view.now.since(since).min(2 * TRAFFIC_COUNTS);
+        let error =
+            self.view.timing.outlast(counted).saturating_sub(counted) + self.view.timing.round_trip_max();
+        let failure_began = since - SAME_MOMENT - error..=since + error;
+        let (connected_at, acknowledged_at) = self.traffic_at(probe);
+        if connected_at.max(acknowledged_at) > Some(*failure_began.end()) {
+            return if self.has_traffic(probe, TRAFFIC_COUNTS) {
+                TrafficTrend::Continues
+            } else {
+                TrafficTrend::Absent
+            };
+        }
+        // One short visit is no traffic that could stop, so only open connections count.
+        if acknowledged_at.is_some_and(|at| failure_began.contains(&at)) {
+            TrafficTrend::StoppedWithProbes
+        } else {
+            TrafficTrend::Absent
+        }
     }
 
     /// Judges the probes of a standby's own address. They count only beside the same probe of another candidate.

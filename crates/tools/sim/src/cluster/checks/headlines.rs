@@ -127,10 +127,19 @@ impl SimulationRun {
         let age = nanos((4 * self.plan.spec.timing().lease).max(Duration::from_secs(4)));
         (0..4).find_map(|_| {
             self.run_with_requests(self.headlines.elected.1 + age);
-            self.headlines.newest = None;
-            self.ask_leaders();
-            self.run_with_requests(Executor::now() + 300 * MS);
-            self.headlines.newest.take().filter(|_| Executor::now() >= self.headlines.elected.1 + age)
+            self.leader_view().filter(|_| Executor::now() >= self.headlines.elected.1 + age)
         })
+    }
+
+    fn leader_view(&mut self) -> Option<LeaderView> {
+        self.headlines.newest = None;
+        self.ask_leaders();
+        self.run_with_requests(Executor::now() + 300 * MS);
+        self.headlines.newest.take()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn headline_severity(&mut self) -> Option<Severity> {
+        self.leader_view().map(|(summary, _)| summary.headline.severity())
     }
 }

@@ -94,15 +94,23 @@ impl SimulationRun {
             let allowed = match which {
                 // The run ends before the first back-off does.
                 PartialFailure::Following(_) => spec.candidates(ip).count() - 1,
-                _ => usize::from(
-                    is_local && obstacle.is_some_and(|it| !it.is_harmless() && it != Obstacle::Full),
-                ),
+                _ if is_local && obstacle.is_some_and(|it| !it.is_harmless() && it != Obstacle::Full) => {
+                    1 + usize::from(self.hides_black_hole(which, obstacle))
+                }
+                _ => 0,
             };
             self.check_moves(&ip.name, allowed, which);
         }
         if !matches!(which, PartialFailure::Following(_)) {
             self.check_admitted(self.nodes[node].id, which);
         }
+    }
+
+    /// Whether a standby has a black hole that shows only when it gets the address.
+    fn hides_black_hole(&self, which: PartialFailure, at_owner: Option<Obstacle>) -> bool {
+        matches!(which, PartialFailure::Two(Obstacle::BlackHole, _))
+            && at_owner != Some(Obstacle::BlackHole)
+            && self.plan.host_probes != HostProbes::Answered
     }
 
     /// Keeps an obstacle at the holder of an address, and at no other host.
