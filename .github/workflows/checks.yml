@@ -21,8 +21,8 @@ jobs:
       # The labs create network namespaces and mounts.
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - run: git config --global --add safe.directory "$PWD"
-      - run: cargo install --locked cargo-deny
+      - run: cargo install --locked cargo-deny --version '^0.19'
       - run: cargo fetch --locked && cargo deny fetch db
       - run: .ci/run

@@ -23,7 +23,7 @@ pub use persistent_lab::PersistentLab;
 pub use probe::{http_get, http_ok, retry, wait_until};
 pub use scripts::installed_scripts;
 pub use socketio::SocketIo;
-pub use twinsite_test_support::{is_strict, require, require_file, skip, time_limit};
+pub use twinsite_test_support::{is_strict, pause_limit, require, require_file, skip, time_limit};
 
 use serde_json::Value;
 use std::fs;

@@ -11,9 +11,9 @@ use std::process::Command;
 /// # Panics
 /// If the programs cannot be copied.
 pub fn installed_scripts(name: &str) -> Option<PathBuf> {
-    let is_new_enough = "process.exit(parseInt(process.versions.node) >= 18 ? 0 : 1)";
+    let is_new_enough = "process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)";
     if !Command::new("node").args(["-e", is_new_enough]).status().is_ok_and(|status| status.success()) {
-        skip("it needs Node.js 18 or later");
+        skip("it needs Node.js 20 or later; `cargo xtask test` fetches it");
         return None;
     }
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);

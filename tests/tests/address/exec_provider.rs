@@ -1,5 +1,6 @@
 //! A fake provider of routed addresses: a script accepts calls, and a thread applies them after a delay.
 
+use parking_lot::Mutex;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -25,6 +26,8 @@ esac
 pub(crate) struct ExecProvider {
     program: PathBuf,
     stop: Arc<AtomicBool>,
+    /// Locked while the route must not change.
+    turn: Arc<Mutex<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -36,11 +39,13 @@ impl ExecProvider {
         fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
         let stop = Arc::new(AtomicBool::new(false));
         let (wanted, at) = (program.with_extension("wanted"), program.with_extension("at"));
-        let stopped = Arc::clone(&stop);
+        let turn = Arc::new(Mutex::new(()));
+        let (stopped, own_turn) = (Arc::clone(&stop), Arc::clone(&turn));
         let thread = std::thread::spawn(move || {
             while !stopped.load(Ordering::Relaxed) {
                 if let Ok(to) = fs::read_to_string(&wanted) {
                     sleep(delay);
+                    drop(own_turn.lock());
                     route(to.trim());
                     fs::write(&at, to.trim()).unwrap();
                     fs::remove_file(&wanted).unwrap();
@@ -48,13 +53,18 @@ impl ExecProvider {
                 sleep(Duration::from_millis(20));
             }
         });
-        Self { program, stop, thread: Some(thread) }
+        Self { program, stop, turn, thread: Some(thread) }
     }
 
     /// Lets a node call this provider.
     pub(crate) fn add_to(&self, node_toml: &Path) {
         let section = format!("\n[provider.exec]\nprogram = \"{}\"\n", self.program.display());
         fs::write(node_toml, fs::read_to_string(node_toml).unwrap() + &section).unwrap();
+    }
+
+    /// Delays every change of the route, until the result is dropped.
+    pub(crate) fn hold(&self) -> impl Drop {
+        self.turn.lock()
     }
 
     /// Returns the time since the last change of the route.

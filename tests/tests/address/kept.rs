@@ -14,7 +14,10 @@ use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 use traffic::{Kind, Record};
 use twinsite_lab::layout::{HTTP_PORT, PEER_PORT};
-use twinsite_tests::{in_namespace, is_strict, lab_is_possible, owner, require, time_limit, wait_until};
+use twinsite_model::spec::{HumanDuration, from_toml};
+use twinsite_tests::{
+    in_namespace, is_strict, lab_is_possible, owner, pause_limit, require, time_limit, wait_until,
+};
 use visitors::{Delay, visit_during};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -57,7 +60,7 @@ fn assert_undisturbed(fixture: &Fixture) {
     let records = fixture.clients.records.all();
     let (kind, record) = records.iter().max_by_key(|(_, record)| record.longest_pause).unwrap();
     println!("{} connections; longest pause {:.0?} ({kind:?})", records.len(), record.longest_pause);
-    assert!(record.longest_pause < time_limit(PAUSE_MAX));
+    assert!(record.longest_pause < pause_limit(PAUSE_MAX));
 }
 
 /// Moves the address there and back, and then through three hosts. Each owner accepts connections of its own.
@@ -174,9 +177,48 @@ fn rare_connections_outlast_reloads_with_a_routed_address() {
     connections_outlast_reloads(true);
 }
 
-/// `gra-1` carries the connections and `sbg-1` relays them, when each fault strikes.
+/// The route changes after the move has ended unverified. The former owner still hands over, also the newer connections.
 #[test]
-fn rare_a_failure_of_the_relay_costs_one_reconnect() {
+fn connections_outlast_a_provider_that_is_slower_than_its_timeout() {
+    let Some(fixture) = start(false, true, 5) else { return };
+    let mut spec = from_toml(&fixture.lab.ask(&["spec", "show"]).assert_success().out).unwrap();
+    spec.timing.provider_call = Some(HumanDuration(SECOND));
+    fixture.lab.apply(&spec);
+    fixture.settle();
+    let held = fixture.hold_route();
+    fixture.lab.ask(&["switchover", "--to", "sbg-1", "--no-wait"]).assert_success();
+    fixture.lab.wait("the timeout of the move", |status| {
+        owner(status).is_some_and(|it| it == "sbg-1") && status["floating_ips"][0]["moving"].is_null()
+    });
+    for kind in [Kind::Talking, Kind::Listening] {
+        fixture.clients.add(kind, 1, Duration::ZERO);
+    }
+    assert_eq!((fixture.closes(), fixture.take_senders()), (0, vec!["gra-1"]));
+    drop(held);
+    wait_until("the new route", SOON, || fixture.take_senders().contains(&"sbg-1"));
+    assert_eq!(fixture.closes(), 0);
+    carried(&fixture, "gra-1", 11);
+}
+
+#[test]
+fn the_loss_of_a_carrier_costs_one_reconnect() {
+    failures_of_the_relay_cost_one_reconnect(&[("kill", "gra-1")]);
+}
+
+#[test]
+fn rare_other_failures_of_the_relay_cost_one_reconnect() {
+    failures_of_the_relay_cost_one_reconnect(&[
+        ("freeze", "gra-1"),
+        ("kill", "sbg-1"),
+        ("freeze", "sbg-1"),
+        ("cut", "sbg"),
+        ("flush", "gra-1"),
+        ("flush", "sbg-1"),
+    ]);
+}
+
+/// `gra-1` carries the connections and `sbg-1` relays them, when each fault strikes.
+fn failures_of_the_relay_cost_one_reconnect(faults: &[(&str, &str)]) {
     let Some(fixture) = start(true, false, 20) else { return };
     let lab = &fixture.lab;
     let epoch = |status: &Value| {
@@ -184,19 +226,10 @@ fn rare_a_failure_of_the_relay_costs_one_reconnect() {
     };
     let flush =
         |host| ["nft flush ruleset", "ip -6 rule flush priority 10"].map(|line| lab.run_on(host, line));
-    let faults = [
-        ("kill", "gra-1"),
-        ("freeze", "gra-1"),
-        ("kill", "sbg-1"),
-        ("freeze", "sbg-1"),
-        ("cut", "sbg"),
-        ("flush", "gra-1"),
-        ("flush", "sbg-1"),
-    ];
-    for (fault, host) in faults {
+    for (round, &(fault, host)) in faults.iter().enumerate() {
         // A restart ends the connections of the last round.
         fixture.switch_to("gra-1");
-        for other in ["gra-2", "sbg-1", "sbg-2"] {
+        for other in ["gra-2", "sbg-1", "sbg-2"].into_iter().filter(|_| round > 0) {
             lab.done("kill", &[other]);
             lab.done("start", &[other]);
             fixture.settle();

@@ -65,6 +65,13 @@ fn init_leads_to_https_and_keys_reach_only_serving_nodes() {
     // No key is in a database, a log, a backup, a bundle or on the witness.
     lab.run("backup --folder meet");
     lab.hosts.run(NODES[0].1, "mkdir bundle && cd bundle && twinsite support-bundle && tar xf *.tar*");
+    let tasks = lab.hosts.run(NODES[0].1, "tr -s ' ' < $(find bundle -name tasks.txt)");
+    let is_running = |name| tasks.lines().any(|row| row.starts_with(name) && row.ends_with(" s ago running"));
+    assert!(
+        ["the reporter yes", "the relay's timers yes", "the notifier no"].into_iter().all(is_running),
+        "{tasks}"
+    );
+    assert!(tasks.lines().skip(1).all(|row| row.ends_with(" running")), "{tasks}");
     let search = "for key in /var/lib/twinsite/keys/*.pem; do sed -n 3p $key; done > secrets\n\
                   test $(wc -l < secrets) = 4\n\
                   grep -rlFf secrets meet bundle 10.*/var 10.*/etc | sed 's,/[0-9a-f]*.pem$,,' | sort -u";

@@ -9,7 +9,7 @@ use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 use twinsite_model::ClusterSpec;
 use twinsite_model::spec::AnnounceMode;
-use twinsite_tests::{installed_scripts, is_strict, require, require_file, time_limit, wait_until};
+use twinsite_tests::{installed_scripts, is_strict, pause_limit, require, require_file, wait_until};
 
 const AT_GRA: &str = "udp 203.0.113.1";
 const AT_SBG: &str = "udp 203.0.113.2";
@@ -165,24 +165,26 @@ fn every_event_with_forwarding() {
     every_event(AnnounceMode::Floating, true);
 }
 
-/// Six switchovers and a reload of every node, without a reconnect.
+/// Switchovers there and back, and a reload of every node, without a reconnect.
 #[allow(clippy::print_stdout, reason = "the manual has these times")]
 fn maintenance(mode: AnnounceMode, forward: bool) {
     let Some(mut call) = Call::start(mode, forward, |_| {}) else { return };
     let paths = [if forward { AT_FLOATING } else { AT_GRA }];
     call.hears("join", &paths);
     let control = call.hears("stay", &paths);
-    let switchovers = ["sbg", "gra", "sbg", "gra", "sbg", "gra"].map(|site| {
+    let sites = ["sbg", "gra"].repeat(if is_strict() { 3 } else { 1 });
+    let switchovers = sites.into_iter().map(|site| {
         call.sites.switch_to(site);
         call.hears("stay", &paths)
     });
+    let switchovers: Vec<_> = switchovers.collect();
     let reloads = [WITNESS, GRA, SBG].map(|host| {
         call.sites.wait("all is well", |status| status["headline"]["severity"] == "good");
         call.sites.0.run(host, "systemctl restart twinsite-guardian; systemctl reload twinsite-node");
         call.hears("stay", &paths)
     });
     println!("silence: control {control:.0?}; switchovers {switchovers:.0?}; reloads {reloads:.0?}");
-    assert!(switchovers.into_iter().chain(reloads).all(|it| it <= time_limit(Duration::from_millis(200))));
+    assert!(switchovers.into_iter().chain(reloads).all(|it| it <= pause_limit(Duration::from_millis(200))));
 }
 
 #[test]

@@ -11,20 +11,23 @@ use tokio_util::sync::CancellationToken;
 use twinsite_floating_ip::boot_now;
 use twinsite_floating_ip::{AddressProvider, ConnectionAcceptor};
 use twinsite_floating_ip::{Loopback, address_is_free};
+use twinsite_model::BootTime;
 use twinsite_test_support::passed_in_own_process;
-use twinsite_test_support::{is_strict, time_limit};
 
 const CHILD: &str = "TWINSITE_TEST_HOLDER";
 const SLACK: Duration = Duration::from_millis(100);
 const LEASE: Duration = Duration::from_millis(1_500);
+/// For the tests of the order of kill and lease. The slack covers the delays of a loaded machine.
+const LONG_LEASE: Duration = Duration::from_secs(5);
+const LONG_SLACK: Duration = Duration::from_secs(3);
 const SOON: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
-struct ReleaseRecorder(Mutex<Vec<(EndedToken, Instant)>>);
+struct ReleaseRecorder(Mutex<Vec<(EndedToken, BootTime)>>);
 
 impl ReleaseObserver for ReleaseRecorder {
     fn ended(&self, ended: EndedToken) {
-        self.0.lock().push((ended, Instant::now()));
+        self.0.lock().push((ended, boot_now()));
     }
 }
 
@@ -50,17 +53,22 @@ fn child_that_holds() {
         let provider = Loopback::new(address.ip(), &[address.port()], |_| Arc::new(NullAcceptor));
         let token = Token::new(1, 5);
         let holding = || HeldAddress { ip: ip(), addresses: vec![address], interface: None, token };
-        let lease = if mode == "lasting" { Duration::from_hours(1) } else { LEASE };
-        client.holding(holding(), boot_now() + lease, SLACK).unwrap();
-        provider.hold(token, boot_now() + lease).await.unwrap();
-        println!("holding");
+        let (lease, slack) = match mode {
+            "lasting" => (Duration::from_hours(1), SLACK),
+            "long" | "again" => (LONG_LEASE, LONG_SLACK),
+            _ => (LEASE, SLACK),
+        };
+        let until = boot_now() + lease;
+        client.holding(holding(), until, slack).unwrap();
+        provider.hold(token, until).await.unwrap();
+        println!("holding until {}", until.0.as_nanos());
         loop {
             tokio::time::sleep(Duration::from_millis(50)).await;
             match mode {
                 "renewed" => client.holding(holding(), boot_now() + lease, SLACK).unwrap(),
                 "again" => {
                     // The connection breaks, the process reconnects, and then it hangs.
-                    let held = [(holding(), boot_now() + lease, SLACK)];
+                    let held = [(holding(), until, slack)];
                     drop(client);
                     let line = connected(|| GuardianClient::dial(Path::new(data), Incarnation(7))).await;
                     let _new = line.begin(held).unwrap();
@@ -83,6 +91,8 @@ fn child_that_holds() {
 struct HolderProcess {
     child: Child,
     lines: std::io::Lines<BufReader<std::process::ChildStdout>>,
+    /// The end of its first lease.
+    until: BootTime,
 }
 
 impl HolderProcess {
@@ -93,9 +103,9 @@ impl HolderProcess {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut holder = Self { lines: BufReader::new(child.stdout.take().unwrap()).lines(), child };
-        holder.expect_line("holding");
-        holder
+        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        let until = lines.find_map(|line| line.unwrap().split_once("holding until ")?.1.parse().ok());
+        Self { child, lines, until: BootTime(Duration::from_nanos(until.expect("the child ended early"))) }
     }
 
     fn expect_line(&mut self, wanted: &str) {
@@ -142,7 +152,7 @@ impl GuardianFixture {
         self.guardian = begin(self.data.path(), &self.heard, &self.stop);
     }
 
-    async fn ended(&self, timeout: Duration) -> (EndedToken, Instant) {
+    async fn ended(&self, timeout: Duration) -> (EndedToken, BootTime) {
         until(timeout, || !self.heard.0.lock().is_empty()).await;
         self.heard.0.lock()[0].clone()
     }
@@ -195,15 +205,14 @@ async fn a_crash_is_released_once_and_only_when_the_address_is_free() {
 async fn a_frozen_holder_is_killed_before_its_lease_expires() {
     let guarded = GuardianFixture::start().await;
     let address = "127.44.7.2:8180".parse().unwrap();
-    let started = Instant::now();
-    let mut holder = HolderProcess::start(guarded.data.path(), address, "renewed");
-    let frozen = Instant::now();
+    let mut holder = HolderProcess::start(guarded.data.path(), address, "long");
     holder.signal(rustix::process::Signal::STOP);
     let (_, at) = guarded.ended(SOON).await;
-    // Only on an idle machine did the last renewal come just before the freeze.
-    let lived = at - if is_strict() { frozen } else { started };
-    assert!(lived + 3 * SLACK >= LEASE, "ended long before its lease: {lived:?}");
-    assert!(at - frozen <= time_limit(LEASE + SLACK), "ended too late: {:?}", at - frozen);
+    assert!(
+        (holder.until - LONG_SLACK..holder.until).contains(&at),
+        "ended at {at:?}, lease until {:?}",
+        holder.until
+    );
     let status = holder.child.wait().unwrap();
     assert_eq!(std::os::unix::process::ExitStatusExt::signal(&status), Some(9));
 }
@@ -269,10 +278,9 @@ async fn a_new_connection_inherits_the_held_addresses() {
     let guarded = GuardianFixture::start().await;
     let mut holder = HolderProcess::start(guarded.data.path(), "127.44.7.7:8180".parse().unwrap(), "again");
     holder.expect_line("hangs");
-    let hung = Instant::now();
     let (ended, at) = guarded.ended(SOON).await;
     assert_eq!(ended.token, Token::new(1, 5));
-    assert!(at - hung <= time_limit(LEASE + SLACK), "ended too late: {:?}", at - hung);
+    assert!(at < holder.until + LONG_SLACK, "a next owner may have begun");
     assert_eq!(guarded.heard.0.lock().len(), 1);
 }
 

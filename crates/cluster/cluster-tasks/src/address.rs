@@ -1,6 +1,7 @@
 //! Holds, leases and routes the floating IPs of a node, and announces the media address.
 
 pub(crate) mod announcing;
+pub(crate) mod arrivals;
 pub(crate) mod connections;
 pub(crate) mod floating_ip_driver;
 pub(crate) mod floating_ip_supervisor;

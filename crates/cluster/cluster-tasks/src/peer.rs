@@ -1,6 +1,5 @@
-//! Calls to and from other nodes, and the observations that a node reports.
+//! Calls to and from other nodes, and the delivery of reports.
 
-pub(crate) mod path_probes;
 pub(crate) mod peer_requests;
 pub(crate) mod peers;
 pub(crate) mod ping;

@@ -1,85 +1,121 @@
-//! Reconciles the running node with the replicated state, revision by revision.
+//! Reconciles the running node with the agreed state and the observed routes. Each pass derives what must hold, so a
+//! timeout, a snapshot or a restart loses nothing. A change only makes the next pass run sooner.
 
-use crate::address::floating_ip_driver::{FloatingIpDeps, FloatingIpHandle};
-use crate::address::floating_ip_supervisor::{FloatingIpSupervisor, NodeContext};
+mod drains;
+mod lost_owner;
+
+pub use lost_owner::StaleConnections;
+
+use crate::address::arrivals::{Arrival, Arrivals};
+use crate::address::floating_ip_driver::FloatingIpDeps;
+use crate::address::floating_ip_supervisor::{FloatingIpSupervisor, is_candidate};
+use crate::clients::ClientTraffic;
+use crate::context::NodeContext;
+use crate::observe::outside::ExternalProber;
 use crate::peer::peers::PeerRpc;
-use crate::peer::quorum::QuorumWatch;
+use crate::peer::ping::ping_interval;
 use crate::runtime::NodeRuntime;
-use futures_util::future::BoxFuture;
-use std::collections::BTreeMap;
+use crate::supervise::record_success;
+use crate::timing::timing;
+use drains::Drains;
 use std::sync::Arc;
-use tokio::sync::Notify;
+use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::{StateChange, SubscriptionEnd};
 use twinsite_controller::election_order;
+use twinsite_controller::report::report_interval;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{
-    ClusterSpec, Event, FloatingIpName, Incarnation, NodeId, OperationId, Revision, State, Step, Token,
-};
+use twinsite_model::state::shared_map::changed_keys;
+use twinsite_model::{BootTime, ClusterSpec, Event, FloatingIpName, State, Token, Verdict};
+use twinsite_rooms::Sessions;
 
 /// Maximum number of waiting changes that are applied together.
 const BATCH_MAX: usize = 256;
+/// Time allowed for closing client connections after an address is routed elsewhere.
+const GOODBYE: Duration = Duration::from_millis(500);
 
-/// Callbacks through which the node follows the state, provides driver dependencies and drains addresses.
+/// The parts of a node that follow the state, and the kernel calls that the end of a move needs.
 pub trait NodeHooks: Send + 'static {
-    /// Starts or restarts from this state. The changes that led to it are unknown.
+    /// Restarts the record of changes at this state. The changes that led to it are unknown.
     fn begin(&mut self, state: &Arc<State>);
 
-    /// Called for each applied revision, before the node acts on it.
+    /// Adds a revision to the record of changes: for watchers, logs and incident reports. Nothing acts on it.
     fn publish(&mut self, change: &StateChange);
 
-    /// Called when the specification has changed.
+    /// Applies a new specification.
     fn configure(&mut self, spec: &ClusterSpec);
 
-    /// Called for changes that are not limited to rooms. `events` is empty if the changes are unknown. Runs
-    /// after [`Self::configure`].
-    fn follow(&mut self, state: &State, events: &[Event]);
+    /// Gives the state to the data plane. `before` is that of the last pass. Runs after [`Self::configure`].
+    fn follow(&mut self, before: &State, state: &State, arrivals: &Arrivals);
 
     /// Returns the driver dependencies for an address, or `None` if this machine cannot hold it.
     fn driver_deps(&mut self, ip: &FloatingIpSpec) -> Option<FloatingIpDeps>;
 
-    /// Drains the traffic in flight at an address. Completes when none is left.
-    fn drain(&mut self, ip: &FloatingIpName) -> BoxFuture<'static, ()>;
+    /// Sends tickle ACKs to the clients that were connected under earlier tokens, and are not kept.
+    fn reset_earlier_clients(&mut self, ip: &FloatingIpSpec, token: Token);
 
-    /// Ends a drain and serves the address normally again.
-    fn undrain(&mut self, ip: &FloatingIpName);
+    /// Aborts connections between other programs' sockets on this host and a lost node.
+    fn abort_connections(&mut self, stale: StaleConnections);
 }
 
 /// Task that applies the replicated state to the running node.
 pub struct StateReconciler<M: NodeRuntime, P: PeerRpc, S: NodeHooks> {
-    node_context: NodeContext<M, P>,
-    /// Time of the last known quorum.
-    quorum: QuorumWatch,
+    context: Arc<NodeContext<M, P>>,
     hooks: S,
+    sessions: Sessions,
+    outside: Arc<ExternalProber>,
+    /// A witness has none.
+    traffic: Option<ClientTraffic>,
     ip_supervisor: FloatingIpSupervisor<M>,
-    /// Revision of the specification that was last applied.
-    configured: Option<Revision>,
-    /// Running drains.
-    draining: BTreeMap<FloatingIpName, ((OperationId, Token), CancellationToken)>,
+    /// The state of the last pass.
+    applied: Arc<State>,
+    arrivals: Arrivals,
+    drains: Drains,
+    started_at: BootTime,
 }
 
 impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
     /// Creates the task without starting it.
-    pub fn new(node_context: NodeContext<M, P>, quorum: QuorumWatch, hooks: S) -> Self {
+    pub fn new(
+        context: Arc<NodeContext<M, P>>,
+        hooks: S,
+        sessions: Sessions,
+        outside: Arc<ExternalProber>,
+        traffic: Option<ClientTraffic>,
+    ) -> Self {
+        let (ip_supervisor, applied, arrivals, drains) = Default::default();
+        let started_at = M::boot_now();
         Self {
-            node_context,
-            quorum,
+            context,
             hooks,
-            ip_supervisor: FloatingIpSupervisor::default(),
-            configured: None,
-            draining: BTreeMap::new(),
+            sessions,
+            outside,
+            traffic,
+            ip_supervisor,
+            applied,
+            arrivals,
+            drains,
+            started_at,
         }
     }
 
-    /// Applies state changes until cancelled, then releases every floating IP gracefully.
+    /// Reconciles until cancelled, then releases every floating IP gracefully.
     pub async fn run(mut self, stop: CancellationToken) {
-        let raft = self.node_context.raft.clone();
+        let raft = self.context.raft.clone();
         let (state, mut changes) = raft.subscribe();
         self.begin(&state);
+        let mut checked_at = M::boot_now();
         loop {
+            record_success();
+            // A route changes without a new revision. Its readings arrive with the responses to reports.
+            let until_check = (checked_at + report_interval(&timing(&raft))).since(M::boot_now());
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
+                () = M::sleep(until_check), if !self.arrivals.are_completed() => {
+                    checked_at = M::boot_now();
+                    self.check_arrivals();
+                }
                 change = changes.next() => {
                     let waiting = std::iter::from_fn(|| changes.next_waiting()).take(BATCH_MAX);
                     if self.apply_changes(std::iter::once(change).chain(waiting)).is_err() {
@@ -98,7 +134,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
 
     fn begin(&mut self, state: &Arc<State>) {
         self.hooks.begin(state);
-        self.reconcile(state, None);
+        self.reconcile(state);
     }
 
     /// Publishes every change, and then applies only the last state.
@@ -106,169 +142,153 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         &mut self,
         changes: impl Iterator<Item = Result<Arc<StateChange>, SubscriptionEnd>>,
     ) -> Result<(), SubscriptionEnd> {
-        let (mut last, mut events) = (None, Vec::new());
+        let (mut last, mut needs_pass) = (None, false);
         for change in changes {
             let change = change?;
             if change.skipped {
-                (last, events) = (None, Vec::new());
-                self.begin(&change.state);
+                self.hooks.begin(&change.state);
             } else {
                 self.hooks.publish(&change);
-                events.extend_from_slice(&change.events);
-                last = Some(change);
             }
+            needs_pass |= change.skipped || !change.events.iter().all(concerns_rooms_only);
+            last = Some(change);
         }
-        if let Some(last) = last {
-            self.reconcile(&last.state, Some(&events));
+        match last {
+            Some(last) if needs_pass => self.reconcile(&last.state),
+            Some(last) => self.context.quorum.applied(&last.state),
+            None => {}
         }
         Ok(())
     }
 
-    /// Applies a state. `events` lists the changes, or is `None` if they are unknown.
-    fn reconcile(&mut self, state: &Arc<State>, events: Option<&[Event]>) {
-        self.quorum.applied(state);
-        if events.is_some_and(|events| events.iter().all(concerns_rooms_only)) {
-            return;
+    /// Runs a pass if a route has changed, or if the end of a move can now be completed.
+    fn check_arrivals(&mut self) {
+        let state = Arc::clone(&self.applied);
+        let has_changed = self.observe_arrivals(&state);
+        if self.complete_arrivals(&state) || has_changed {
+            self.reconcile(&state);
         }
-        let new_spec = state.spec.as_ref().filter(|_| self.configured != Some(state.spec_changed()));
+    }
+
+    fn reconcile(&mut self, state: &Arc<State>) {
+        let before = std::mem::replace(&mut self.applied, Arc::clone(state));
+        self.context.quorum.applied(state);
+        let is_new = before.spec.is_none() || before.spec_changed() != state.spec_changed();
+        let new_spec = state.spec.as_ref().filter(|_| is_new);
+        self.observe_arrivals(state);
         if let Some(spec) = new_spec {
-            self.configured = Some(state.spec_changed());
             self.hooks.configure(spec);
-            self.ip_supervisor.reconcile(spec, &self.node_context, |ip| self.hooks.driver_deps(ip));
         }
-        self.node_context.raft.set_election_order(&election_order(state));
-        self.hooks.follow(state, events.unwrap_or_default());
+        self.reconcile_drivers(state, is_new);
+        self.context.raft.set_election_order(&election_order(state));
+        self.hooks.follow(&before, state, &self.arrivals);
+        self.follow_upstreams(&before, state);
+        self.follow_owners(&before, state);
+        // This finishes a handover, so it comes before the relay drops one.
+        self.complete_arrivals(state);
+        if let Some(traffic) = &self.traffic {
+            if let Ok(relay) = &traffic.relay {
+                relay.follow::<M>(state, self.context.incarnation, &self.arrivals, &self.context.ip_driver);
+            }
+            self.drains.reconcile(state, &self.context, traffic);
+        }
         if let Some(spec) = new_spec {
             self.ip_supervisor.reconcile_ports(spec);
         }
-        self.reconcile_drains(state);
+        self.context.announce_again.notify_one();
     }
 
-    /// Starts and cancels drains. A planned move begins by draining the owner.
-    fn reconcile_drains(&mut self, state: &State) {
-        let me = (self.node_context.me, self.node_context.incarnation);
-        let ip_driver = &self.node_context.ip_driver;
-        self.draining.retain(|ip, (running, stop)| {
-            let goes_on = due_drain(state, ip, me) == Some(*running);
-            if !goes_on {
-                stop.cancel();
-                self.hooks.undrain(ip);
-                if let Some(ip_driver) = ip_driver.of(ip) {
-                    ip_driver.set_drained(None);
-                    self.node_context.report_soon.notify_one();
-                }
+    /// Keeps a driver for each address that this node may own, and probes the others.
+    fn reconcile_drivers(&mut self, state: &State, is_new_spec: bool) {
+        let Some(spec) = &state.spec else { return };
+        let (context, arrivals) = (&self.context, &self.arrivals);
+        let is_leaving = |ip: &FloatingIpName| {
+            state
+                .owner(ip)
+                .is_some_and(|owner| owner.node == context.me || arrivals.of(ip) == Arrival::Pending)
+        };
+        let has_withdrawn = self.ip_supervisor.withdraw_others(spec, context, is_leaving);
+        if is_new_spec {
+            self.ip_supervisor.reconcile(spec, context, |ip| self.hooks.driver_deps(ip));
+        }
+        if is_new_spec || has_withdrawn {
+            self.outside.configure::<M>(spec, |ip| {
+                is_candidate(spec, ip, context.me) || context.ip_driver.of(&ip.name).is_some()
+            });
+        }
+    }
+
+    /// Makes the rooms of a failed upstream be looked up again, because other nodes may have moved them.
+    fn follow_upstreams(&self, before: &State, state: &State) {
+        let is_unhealthy = |state: &State, upstream| {
+            state.verdicts.get(upstream).is_some_and(|record| record.health == Verdict::Unhealthy)
+        };
+        for upstream in changed_keys(&before.verdicts, &state.verdicts) {
+            // Any other change may hide a failure between two passes.
+            let has_only_recovered = is_unhealthy(before, upstream) && !is_unhealthy(state, upstream);
+            if !has_only_recovered {
+                self.sessions.upstream_lost(upstream);
             }
-            goes_on
-        });
-        for ip in state.floating_ips.keys() {
-            let due = due_drain(state, ip, me).filter(|_| !self.draining.contains_key(ip));
-            let (Some((operation, token)), Some(ip_driver)) = (due, ip_driver.of(ip)) else { continue };
-            let stop = CancellationToken::new();
-            self.draining.insert(ip.clone(), ((operation, token), stop.clone()));
-            let empty = self.hooks.drain(ip);
-            let report_soon = Arc::clone(&self.node_context.report_soon);
-            let drain = drain(ip.clone(), token, ip_driver, empty, report_soon, stop);
-            drop(M::spawn(self.node_context.supervisor.transient("a drain", drain)));
+        }
+        self.sessions.put_drains(
+            state.drains.iter().map(|(upstream, drain)| (upstream.clone(), drain.since)).collect(),
+        );
+    }
+
+    fn follow_owners(&self, before: &State, state: &State) {
+        for ip in changed_keys(&before.floating_ips, &state.floating_ips) {
+            let known = before.owner(ip).map(|owner| owner.token);
+            if let Some(owner) = state.owner(ip).filter(|owner| Some(owner.token) != known) {
+                self.outside.owner_changed::<M>(ip, owner.node == self.context.me);
+            }
         }
     }
-}
 
-/// Returns the move and the token for which this incarnation must drain an address. Draining lasts from the drain
-/// step until the owner changes or the move is aborted.
-fn due_drain(state: &State, ip: &FloatingIpName, me: (NodeId, Incarnation)) -> Option<(OperationId, Token)> {
-    let entry = state.floating_ips.get(ip)?;
-    let owner = entry.owner.as_ref().filter(|owner| (owner.node, owner.incarnation) == me)?;
-    // The new owner must not report a drain. The next move would take that report for its own.
-    let operation = entry.operation.as_ref().filter(|operation| operation.token.is_none())?;
-    let began = operation.steps.iter().any(|record| record.step == Step::Drain);
-    (operation.kind.drains() && began).then_some((operation.id, owner.token))
-}
+    fn observe_arrivals(&mut self, state: &State) -> bool {
+        let NodeContext { provider_statuses, routes, .. } = &*self.context;
+        self.arrivals.update(state, |ip| {
+            provider_statuses.of::<M>(ip).routing.into_iter().chain(routes.view(ip)).collect()
+        })
+    }
 
-/// Waits until the address is drained, then triggers a report.
-async fn drain(
-    ip: FloatingIpName,
-    token: Token,
-    ip_driver: Arc<FloatingIpHandle>,
-    empty: BoxFuture<'static, ()>,
-    report_soon: Arc<Notify>,
-    stop: CancellationToken,
-) {
-    tokio::select! {
-        biased;
-        () = stop.cancelled() => {}
-        () = empty => {
-            ip_driver.set_drained(Some(token));
-            tracing::debug!(%ip, %token, "drained");
-            report_soon.notify_one();
+    /// Does this node's part for each address that has arrived at its owner. Returns whether there was one.
+    fn complete_arrivals(&mut self, state: &State) -> bool {
+        let Some(spec) = state.spec.as_ref().filter(|_| !self.arrivals.are_completed()) else { return false };
+        // A starting node has an old state, and has not heard the other nodes yet.
+        if !self.context.quorum.is_known::<M>(&spec.timing()) {
+            return false;
         }
+        let has_pinged = M::boot_now() >= self.started_at + 2 * ping_interval(&spec.timing());
+        let (reachable, mut has_completed) = (self.context.reachable_nodes(), false);
+        for ip in &spec.floating_ips {
+            let Some(owner) =
+                state.owner(&ip.name).filter(|_| self.arrivals.of(&ip.name) == Arrival::Observed)
+            else {
+                continue;
+            };
+            match lost_owner::stale_connections(state, &ip.name, &reachable) {
+                Some(stale) if has_pinged => self.hooks.abort_connections(stale),
+                Some(_) => continue,
+                None => {}
+            }
+            match self.traffic.as_ref().filter(|_| ip.provider.is_routed()) {
+                // A provider that filters sources drops the close frames of earlier owners.
+                Some(_) if (owner.node, owner.incarnation) == (self.context.me, self.context.incarnation) => {
+                    self.hooks.reset_earlier_clients(ip, owner.token);
+                }
+                Some(traffic) if owner.node != self.context.me => {
+                    let closing = traffic.route_left::<M>(&ip.name, GOODBYE);
+                    drop(M::spawn(self.context.supervisor.step("the end of a move", closing)));
+                }
+                _ => {}
+            }
+            self.arrivals.complete(&ip.name);
+            has_completed = true;
+        }
+        has_completed
     }
 }
 
 fn concerns_rooms_only(event: &Event) -> bool {
     matches!(event, Event::RoomPinned { .. } | Event::RoomsExpired { .. })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::time::Duration;
-    use twinsite_model::Owner;
-    use twinsite_model::state::FloatingIpState;
-    use twinsite_model::{Epoch, Operation, OperationKind, Reason, StepRecord, WallTime};
-
-    fn moving(kind: OperationKind, steps: &[Step]) -> Operation {
-        let record = |step: &Step| StepRecord {
-            step: *step,
-            started: WallTime::default(),
-            finished: None,
-            detail: String::new(),
-        };
-        Operation {
-            id: OperationId(1),
-            ip: FloatingIpName::new("public").unwrap(),
-            kind,
-            reason: Reason::Operator,
-            evidence: Vec::new(),
-            from: None,
-            target: NodeId(2),
-            target_incarnation: Incarnation(1),
-            by: String::new(),
-            detection: Duration::ZERO,
-            overrides: Vec::new(),
-            fence: None,
-            token: None,
-            steps: steps.iter().map(record).collect(),
-            ended: None,
-        }
-    }
-
-    #[test]
-    fn draining_lasts_until_the_owner_changes_or_the_move_ends() {
-        let (ip, me, token) =
-            (FloatingIpName::new("public").unwrap(), (NodeId(1), Incarnation(7)), Token::new(1, 4));
-        let of = |owner: (NodeId, Incarnation), operation: Option<Operation>| {
-            let (node, incarnation) = owner;
-            let owner = Owner { node, incarnation, token, since: WallTime::default(), revoked: false };
-            let entry = FloatingIpState {
-                epoch: Epoch(4),
-                owner: Some(owner),
-                operation,
-                ..FloatingIpState::default()
-            };
-            let state =
-                State { floating_ips: [(ip.clone(), entry)].into_iter().collect(), ..State::default() };
-            due_drain(&state, &ip, me).map(|(_, token)| token)
-        };
-        let planned = |steps: &[Step]| Some(moving(OperationKind::Switchover, steps));
-        assert_eq!(of(me, planned(&[Step::Decide])), None, "not yet");
-        assert_eq!(of(me, planned(&[Step::Decide, Step::Drain])), Some(token));
-        assert_eq!(of(me, planned(&[Step::Decide, Step::Drain, Step::Fence])), Some(token), "goes on");
-        assert_eq!(of(me, None), None, "called off, or over");
-        assert_eq!(of(me, Some(moving(OperationKind::Failover, &[Step::Decide, Step::Drain]))), None);
-        let drains = || planned(&[Step::Decide, Step::Drain]);
-        assert_eq!(of((NodeId(2), Incarnation(7)), drains()), None, "somebody else's");
-        assert_eq!(of((NodeId(1), Incarnation(6)), drains()), None, "an earlier incarnation's");
-        let assigned = drains().map(|operation| Operation { token: Some(token), ..operation });
-        assert_eq!(of(me, assigned), None, "the new owner");
-    }
 }

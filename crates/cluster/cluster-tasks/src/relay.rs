@@ -29,8 +29,10 @@ pub use handover::{ClientSockets, HandoverError};
 pub use link::{FlowChange, ForwarderStatus, RelayChannel, RelayMessage};
 pub use packet::{TcpHeader, model_packet};
 
-use crate::address::floating_ip_supervisor::FloatingIpHandles;
+use crate::address::arrivals::Arrivals;
+use crate::address::floating_ip_driver::FloatingIpHandles;
 use crate::runtime::NodeRuntime;
+use crate::supervise::record_success;
 use addresses::AddressRoles;
 use carrier::{Carrier, Peer};
 use forwarder::Forwarder;
@@ -106,13 +108,14 @@ impl Relay {
         &self,
         state: &State,
         incarnation: Incarnation,
+        arrivals: &Arrivals,
         handles: &FloatingIpHandles,
     ) {
         if let Some(spec) = &state.spec {
             *self.0.timeout.lock() = spec.timing().lease.max(TIMEOUT_MIN);
         }
-        self.0.roles.follow(self.0.me, state, handles);
-        self.follow_moves::<M>(state, incarnation);
+        self.0.roles.follow(self.0.me, state, arrivals, handles);
+        self.follow_moves::<M>(state, incarnation, arrivals);
     }
 
     /// Sets the candidates and ports, while this process has no agreed state: before its first, and after a reload.
@@ -185,6 +188,7 @@ impl Relay {
                     drop(M::spawn(self.clone().link::<M>(*peer, Arc::clone(&dialer))));
                 }
             }
+            record_success();
             if peers.is_empty() && self.0.forwarder.lock().is_idle() {
                 self.0.busy.notified().await;
             } else {

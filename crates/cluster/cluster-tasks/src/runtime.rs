@@ -28,6 +28,13 @@ pub trait NodeRuntime: AsyncRuntime {
     {
         Self::spawn(future)
     }
+
+    /// Runs work that may block in the kernel, so that it delays no other task. Returns `None` if the work did not end.
+    fn run_blocking<T: Send + 'static>(
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = Option<T>> + Send {
+        async { Some(work()) }
+    }
 }
 
 /// Runtime for urgent tasks, in a process that has one.
@@ -54,6 +61,11 @@ impl NodeRuntime for TokioRuntime {
         T::Output: Send + 'static,
     {
         urgent_runtime().spawn(future.boxed())
+    }
+
+    #[allow(clippy::disallowed_methods, reason = "this is where it comes in")]
+    async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+        tokio::task::spawn_blocking(work).await.ok()
     }
 
     #[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this is where it comes in")]

@@ -10,9 +10,10 @@ use crate::raft_types::{Snapshot, Types};
 use crate::state_machine::StateMachine;
 use crate::transport::SnapshotTransfer;
 use crate::wire::{self, WireError};
+use openraft::async_runtime::WatchReceiver;
 use openraft::error::RaftError;
 use openraft::raft::TransferLeaderRequest;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, VoteRequest, VoteResponse};
 use openraft::{AsyncRuntime, Raft};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -75,11 +76,11 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
                 // Record this before the vote reaches the disk, which takes time. Only a node that won the
                 // pre-vote requests a vote.
                 self.turns.record_vote();
-                Answer::Vote(self.voted(self.raft.vote(to_vote_request(ballot)?).await)?)
+                Answer::Vote(self.voted(self.raft.vote(self.vote_request(ballot)?).await)?)
             }
             Ask::PreVote(ballot) => {
                 self.turns.record_pre_vote_request();
-                Answer::PreVote(self.voted(self.raft.pre_vote(to_vote_request(ballot)?).await)?)
+                Answer::PreVote(self.voted(self.raft.pre_vote(self.vote_request(ballot)?).await)?)
             }
             Ask::Greeting(pb::Blank {}) => Answer::Greeting(pb::Blank {}),
             Ask::Transfer(transfer) => Answer::Transfer(self.transfer(transfer).await?),
@@ -150,15 +151,13 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
         };
         let response =
             self.raft.append_entries(request).await.map_err(|_| MessageRejection::NotTakingPart)?;
-        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+        if !matches!(response, Err(AppendError::HigherVote(_))) {
             self.turns.record_leader_contact(from);
         }
         let result = match response {
-            AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {
-                pb::appended::Result::Success(pb::Blank {})
-            }
-            AppendEntriesResponse::Conflict => pb::appended::Result::Conflict(pb::Blank {}),
-            AppendEntriesResponse::HigherVote(vote) => pb::appended::Result::Higher(wire::from_vote(&vote)),
+            Ok(_) => pb::appended::Result::Success(pb::Blank {}),
+            Err(AppendError::Conflict { .. }) => pb::appended::Result::Conflict(pb::Blank {}),
+            Err(AppendError::HigherVote(vote)) => pb::appended::Result::Higher(wire::from_vote(&vote)),
         };
         Ok(pb::Appended { result: Some(result) })
     }
@@ -181,14 +180,18 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
         let result = result.map_err(|_| MessageRejection::NotTakingPart)?;
         Ok(pb::TransferResult { declined: result.err().map(|error| error.to_string()).unwrap_or_default() })
     }
-}
 
-fn to_vote_request<RT: AsyncRuntime>(ballot: pb::Ballot) -> Result<VoteRequest<Types<RT>>, WireError> {
-    Ok(VoteRequest {
-        vote: wire::to_vote(ballot.vote)?,
-        last_log_id: ballot.last.map(wire::to_log_id),
-        leadership_transfer: ballot.transfer,
-    })
+    /// A ballot only says that a leader has asked for the election. That leader has the term before the ballot's, and a
+    /// term has one leader. So a transfer from an earlier leader overrides no lease of a later one.
+    fn vote_request(&self, ballot: pb::Ballot) -> Result<VoteRequest<Types<RT>>, WireError> {
+        let (vote, own) = (wire::to_vote(ballot.vote)?, self.raft.metrics().borrow_watched().vote);
+        let is_from_own_leader = own.committed && own.leader_id.term + 1 == vote.leader_id.term;
+        Ok(VoteRequest {
+            vote,
+            last_log_id: ballot.last.map(wire::to_log_id),
+            leadership_transfer_from: (ballot.transfer && is_from_own_leader).then_some(own),
+        })
+    }
 }
 
 fn from_vote_response<RT: AsyncRuntime>(response: &VoteResponse<Types<RT>>) -> pb::BallotResult {

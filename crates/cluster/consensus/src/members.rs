@@ -2,7 +2,7 @@
 
 use crate::consensus::Consensus;
 use crate::error::MembershipError;
-use crate::raft_types::{Address, Membership, Types};
+use crate::raft_types::{Address, Membership, Payload, Types};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::error::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
 use openraft::{AsyncRuntime, ChangeMembers};
@@ -31,9 +31,9 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             Ok(Err(RaftError::APIError(InitializeError::NotAllowed(_)))) => {
                 Err(MembershipError::AlreadyInitialised)
             }
-            Ok(Err(RaftError::APIError(InitializeError::NotInMembers(_)))) => {
-                Err(MembershipError::NotAmongMembers)
-            }
+            Ok(Err(RaftError::APIError(
+                InitializeError::NotInMembers(_) | InitializeError::InvalidMembership(_),
+            ))) => Err(MembershipError::NotAmongMembers),
             Ok(Err(RaftError::Fatal(fatal))) => Err(self.stop_reason(&fatal).into()),
             Err(_) => Err(MembershipError::OutcomeUnknown),
         }
@@ -82,11 +82,23 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         self.change(change, false).await
     }
 
-    /// Completes a change that a former leader left in joint consensus (Raft section 6). Until then, both
-    /// sets of voters must agree and no other change is possible. openraft runs both steps in the calling
-    /// task, so the change is interrupted if that task ends. A node that loses its vote stays as a learner.
+    /// Completes a change that a former leader left in joint consensus (Raft section 6). Until then, both sets of voters
+    /// must agree and no other change is possible. This version changes one voter in one step, but versions up to 0.16
+    /// took two. A node that loses its vote stays as a learner.
     pub async fn finish_change(&self) -> Result<(), MembershipError> {
         self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), true).await
+    }
+
+    /// Leaves the joint configuration of an interrupted promotion, as a leader of version 0.16 could. Only tests and the
+    /// simulation call this.
+    pub async fn begin_joint_promotion(&self, node: NodeId) -> Result<(), MembershipError> {
+        let membership = self.membership();
+        let others: BTreeSet<_> = membership.voter_ids().filter(|voter| *voter != node.0).collect();
+        let all = others.iter().copied().chain([node.0]).collect();
+        let nodes: BTreeMap<_, _> = membership.nodes().map(|(id, address)| (*id, address.clone())).collect();
+        let joint =
+            Membership::new(vec![others, all], nodes).map_err(|_| MembershipError::NotMember(node))?;
+        self.await_change(self.raft.append_membership(joint, Payload::Blank, [])).await
     }
 
     /// Changes a member's address. A wrong address is safe, because the responding peer must authenticate.
@@ -115,7 +127,13 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         if !self.status().borrow().started {
             return Err(MembershipError::NotLeader { leader: None });
         }
-        let changing = self.raft.change_membership(change, retain);
+        self.await_change(self.raft.change_membership(change, retain)).await
+    }
+
+    async fn await_change<T>(
+        &self,
+        changing: impl Future<Output = Result<T, RaftError<Types<RT>, ClientWriteError<Types<RT>>>>> + Send,
+    ) -> Result<(), MembershipError> {
         match RT::timeout(self.shared.options.propose_timeout, changing).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RaftError::APIError(error))) => Err(Self::decline(error)),

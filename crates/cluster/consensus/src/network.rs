@@ -12,7 +12,7 @@ use bytes::Bytes;
 use openraft::error::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AsyncRuntime, OptionalSend};
@@ -184,7 +184,7 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
         let ballot = pb::Ballot {
             vote: Some(wire::from_vote(&request.vote)),
             last: request.last_log_id.as_ref().map(wire::from_log_id),
-            transfer: request.leadership_transfer,
+            transfer: request.leadership_transfer_from.is_some(),
         };
         match self.call(RaftTrafficClass::Urgent, ask(ballot), ttl).await? {
             Answer::Vote(result) | Answer::PreVote(result) => Ok(VoteResponse {
@@ -224,7 +224,7 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
         &mut self,
         request: AppendEntriesRequest<Types<RT>>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types<RT>>, RPCError<Types<RT>>> {
+    ) -> Result<AppendResult<Types<RT>>, RPCError<Types<RT>>> {
         let mut bytes = 0;
         let fitting: Vec<_> = request
             .entries
@@ -239,8 +239,8 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
         // (`Timing::round_trip_max`).
         let sent: usize = fitting.iter().map(|entry| wire::entry_size(entry)).sum();
         let ttl = option.hard_ttl() + TIME_PER_BYTE * u32::try_from(sent).unwrap_or(u32::MAX);
-        let is_whole = fitting.len() == request.entries.len();
-        let last_sent = fitting.last().map(|entry| entry.log_id);
+        let previous = request.prev_log_id;
+        let last_sent = fitting.last().map(|entry| entry.log_id).or(previous);
         let append = pb::Append {
             vote: Some(wire::from_vote(&request.vote)),
             previous: request.prev_log_id.as_ref().map(wire::from_log_id),
@@ -252,11 +252,13 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
                 return Err(RaftCallError::Nonsense);
             };
             Ok(match appended.result.ok_or(RaftCallError::Nonsense)? {
-                pb::appended::Result::Success(_) if is_whole => AppendEntriesResponse::Success,
-                pb::appended::Result::Success(_) => AppendEntriesResponse::PartialSuccess(last_sent),
-                pb::appended::Result::Conflict(_) => AppendEntriesResponse::Conflict,
+                pb::appended::Result::Success(_) => Ok(last_sent),
+                pb::appended::Result::Conflict(_) => Err(AppendError::Conflict {
+                    log_id: previous.ok_or(RaftCallError::Nonsense)?,
+                    hint: None,
+                }),
                 pb::appended::Result::Higher(vote) => {
-                    AppendEntriesResponse::HigherVote(wire::to_vote(Some(vote))?)
+                    Err(AppendError::HigherVote(wire::to_vote(Some(vote))?))
                 }
             })
         };

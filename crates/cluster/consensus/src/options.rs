@@ -97,7 +97,7 @@ impl RaftOptions {
             // A peer that lost its log is a new peer and needs a new ID.
             allow_log_reversion: Some(false),
             // Retry an unreachable peer quickly, because it may be needed for a quorum.
-            backoff: "20ms 40ms ...200ms".to_owned(),
+            backoff: Some("20ms 40ms ...200ms".to_owned()),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_after),
             max_in_snapshot_log_to_keep: self.keep_after_snapshot,
             // Purge in batches, because each purge costs a disk commit.

@@ -60,6 +60,8 @@ impl<RT: AsyncRuntime> RaftTypeConfig for Types<RT> {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = openraft::impls::Vote<LeaderId>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::impls::ChangeMembers<u64, Address>;
     type Payload = Payload;
     type Entry = Entry;
     type AsyncRuntime = RT;
@@ -75,15 +77,15 @@ impl<RT: AsyncRuntime> RaftTypeConfig for Types<RT> {
 }
 
 // None of these depends on the runtime.
-pub(crate) type Payload = EntryPayload<Command, u64, Address>;
+pub(crate) type Payload = EntryPayload<Command, Membership>;
 pub(crate) type CommittedLeaderId = <LeaderId as RaftLeaderId>::Committed;
 pub(crate) type Entry = openraft::Entry<CommittedLeaderId, Payload>;
 pub(crate) type LogId = openraft::LogId<CommittedLeaderId>;
 pub(crate) type Vote = openraft::Vote<LeaderId>;
 pub(crate) type Membership = openraft::Membership<u64, Address>;
-pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, Address>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, Address>;
-pub(crate) type Snapshot = openraft::Snapshot<CommittedLeaderId, u64, Address, Bytes>;
+pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, Membership>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, Membership>;
+pub(crate) type Snapshot = openraft::Snapshot<CommittedLeaderId, Membership, Bytes>;
 
 /// Fails to compile if these aliases ever differ from openraft's own.
 const fn _aliases_agree<RT: AsyncRuntime>(

@@ -1,10 +1,9 @@
 //! Leadership transfer, with a bound on the leaderless period after a failure.
 //!
-//! Once a transfer starts, the old leader accepts no commands and sends no heartbeats. openraft cannot undo
-//! that, because a leader ignores `trigger().elect`. If the target never stands for election, the voters'
-//! lease expires after one `election_max` without a heartbeat. The next node in the election order then
-//! stands (`election_schedule.rs`). To make this rare, the target is probed first, and must respond quickly and have the
-//! whole log.
+//! Once a transfer starts, the old leader accepts no commands and sends no heartbeats. If the target never stands for
+//! election, the voters' lease expires after one `election_max` without a heartbeat. The next node in the election
+//! order then stands (`elections/schedule.rs`). To make this rare, the target is probed first, and must respond quickly
+//! and have the whole log.
 
 use crate::consensus::Consensus;
 use crate::error::TransferError;
@@ -73,7 +72,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             let leader = self.raft.metrics().borrow_watched().current_leader;
             return if leader == Some(to.0) { Ok(()) } else { Err(TransferError::Failed(to)) };
         }
-        // The old leader cannot recover from this. The next voter in the election order will stand.
+        // The next voter in the election order will stand.
         Err(TransferError::Failed(to))
     }
 

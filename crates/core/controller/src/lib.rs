@@ -29,6 +29,7 @@ pub use feedback::prediction::Prediction;
 pub use input::{CallId, ControllerEffect, Input, ProposalFailure, ProposalId, QuorumRoundError, RoundId};
 pub use lease::messages::{Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal};
 pub use lease::{LeaseClient, LeaseClientAction, LeaseClientInput, LeaseStopReason};
+pub use moves::difference::ATTEMPT;
 pub use moves::rule_result::RuleResult;
 pub use operator::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
 pub use report::CertificateView;

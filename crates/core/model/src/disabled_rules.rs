@@ -132,11 +132,17 @@ pub enum DisabledRule {
     ObserverAlwaysTrusted,
     /// Permits: an endpoint accepts a permit for a primary that it has reported as stopped.
     PermitAfterStop,
+    /// Reconciler: the new owner of a planned move drains too, and reports it.
+    NewOwnerDrains,
+    /// Handover: the address leaves before the next owner diverts the last connections.
+    LastConnectionsUnconfirmed,
+    /// Reconciler: a route that changes after the timeout of its step ends no move.
+    LateRouteIgnored,
 }
 
 impl DisabledRule {
     /// All rules that can be disabled.
-    pub const ALL: [Self; 63] = [
+    pub const ALL: [Self; 66] = [
         Self::GrantWithoutRound,
         Self::GrantFromOlderRound,
         Self::GrantAfterProposedRevoke,
@@ -200,6 +206,9 @@ impl DisabledRule {
         Self::BackOffIgnored,
         Self::ObserverAlwaysTrusted,
         Self::PermitAfterStop,
+        Self::NewOwnerDrains,
+        Self::LastConnectionsUnconfirmed,
+        Self::LateRouteIgnored,
     ];
 
     /// Number of lease rules at the start of [`Self::ALL`]. The tests of the controller cover them.

@@ -2,11 +2,11 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `run`, `assembly`, `shutdown` | start-up, tasks and shutdown of a node |
+//! | `run`, `assembly`, `task_set` | start-up, tasks and shutdown of a node |
 //! | `reload` | replaces the process, and keeps its connections |
 //! | `shared` | state that all tasks share |
 //! | `urgent` | tasks that a lease depends on, on dedicated threads |
-//! | `reconcile` | applies the replicated state to the local components |
+//! | `reconcile` | gives the replicated state to the local components |
 //! | `incarnation`, `founding` | this node's incarnation; the start of a founder |
 //! | `exclusions` | this node's own removal; the exclusions for the host's other processes |
 //! | `proposer` | commits a command through the leader |
@@ -17,7 +17,7 @@
 //! | `api` | the backend of the public API |
 //! | `drills` | admits and runs drills |
 //!
-//! The controller task, lease tasks, reporter and membership reconciler are in `twinsite-cluster-tasks`.
+//! The decisions are in `twinsite-cluster-tasks`, so that the simulation runs them too.
 
 mod address;
 mod api;
@@ -34,7 +34,7 @@ mod reload;
 mod run;
 mod servers;
 mod shared;
-mod shutdown;
+mod task_set;
 mod traffic;
 mod urgent;
 
@@ -47,12 +47,13 @@ pub use drills::coordinator::DrillCoordinator;
 pub use monitor::notifications::{SharedAlarmTracker, notification_text, test_message};
 pub use monitor::peer_diagnosis::{another_disk, refused};
 pub use monitor::tls_probe::{LARGE_PACKETS_LOST, TlsProbe};
-pub use reload::{Reloaded, reload};
+pub use reload::{Reloaded, reload, task_table};
 pub use run::run;
 pub(crate) use servers::renewal::connect_without_state;
 pub use traffic::redis::{
     credentials as redis_credentials, failure as redis_failure, managed as redis_server,
 };
+pub use twinsite_cluster_tasks::TaskStatus;
 
 /// This node's handle to the consensus.
 pub type Raft = twinsite_consensus::Consensus<twinsite_consensus::TokioRuntime>;

@@ -15,6 +15,8 @@ use std::{env, fs, io, thread};
 
 /// Time that a loaded machine may add to any step.
 const LOAD_ALLOWANCE: Duration = Duration::from_secs(20);
+/// Time for which a loaded machine may stall a running connection.
+const STALL_ALLOWANCE: Duration = Duration::from_secs(4);
 
 /// Reports that the current test, or a part of it, cannot run on this machine. The caller then returns.
 ///
@@ -64,6 +66,11 @@ pub fn is_strict() -> bool {
 /// Returns an upper limit for a measured duration: `strict` if [`is_strict`], or else one that a loaded machine keeps.
 pub fn time_limit(strict: Duration) -> Duration {
     if is_strict() { strict } else { strict * 3 + LOAD_ALLOWANCE }
+}
+
+/// Like [`time_limit`], for a pause in a connection that must keep running. A connection that hangs fails it on any machine.
+pub fn pause_limit(strict: Duration) -> Duration {
+    if is_strict() { strict } else { strict + STALL_ALLOWANCE }
 }
 
 #[cfg(test)]

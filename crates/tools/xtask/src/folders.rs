@@ -39,10 +39,16 @@ pub(crate) fn unpacked_root() -> PathBuf {
     folder().join("root")
 }
 
-/// Returns the folders with programs. An ordinary user's `PATH` lacks `sbin`.
+/// Returns the place of a fetched Node.js.
+pub(crate) fn nodejs() -> PathBuf {
+    folder().join("nodejs")
+}
+
+/// Returns the folders with programs. An ordinary user's `PATH` lacks `sbin`. A fetched Node.js replaces an older one.
 pub(crate) fn search_path() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into(), folder().join("bin")]).collect()
+    let last = ["/usr/sbin".into(), "/sbin".into(), folder().join("bin")];
+    [nodejs().join("bin")].into_iter().chain(std::env::split_paths(&path)).chain(last).collect()
 }
 
 /// Lets a child find the fetched programs and files.

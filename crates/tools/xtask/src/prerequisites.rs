@@ -3,7 +3,7 @@
 use crate::error::TaskError;
 use crate::folders::{root, target};
 use crate::run::{make_folder, output, run};
-use crate::tools::{CARGO_NEXTEST, ensure, ensure_all, ensure_cargo_tool};
+use crate::tools::{CARGO_NEXTEST, ensure, ensure_all, ensure_cargo_tool, ensure_nodejs};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -129,9 +129,7 @@ fn pip_install(folder: &Path, packages: &[&str]) -> Result<(), TaskError> {
 
 /// Installs the locked npm packages of a folder in `tests` into the target folder. Returns the reason on failure.
 pub fn npm_packages(name: &str) -> Result<(), String> {
-    if !(ensure("node", "nodejs") && ensure("npm", "npm")) {
-        return Err("node or npm is not installed".to_owned());
-    }
+    ensure_nodejs()?;
     let (source, folder) = (root().join("tests").join(name), target().join(name));
     let read = |folder: &Path| fs::read(folder.join("package-lock.json")).ok();
     // npm writes this last.

@@ -1,8 +1,8 @@
 //! Fetches missing programs into `target/tools`. Children find them there by `PATH` and `TWINSITE_TOOLS`.
 
 use crate::error::TaskError;
-use crate::folders::{folder, search_path, unpacked_root};
-use crate::run::{cargo, make_folder, run, write};
+use crate::folders::{folder, nodejs, search_path, unpacked_root};
+use crate::run::{cargo, make_folder, output, run, write};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -14,6 +14,12 @@ pub const CARGO_DENY: (&str, &str) = ("cargo-deny", "0.19");
 pub const CARGO_FUZZ: (&str, &str) = ("cargo-fuzz", "0.13");
 /// Name and version of cargo-nextest.
 pub const CARGO_NEXTEST: (&str, &str) = ("cargo-nextest", "0.9");
+
+/// The oldest major version of Node.js that the tests' packages support. Debian 12 has 18.
+const NODEJS_MIN: u32 = 20;
+/// The versions that replace an older Node.js and its npm.
+const NODEJS: &str = "20.20.2";
+const NPM: &str = "10.9.2";
 
 /// Debian packages that work without an installation. Every package that has a service is among them.
 const UNPACKABLE: [&str; 15] = [
@@ -47,14 +53,42 @@ pub fn ensure_cargo_tool((name, version): (&str, &str)) -> Result<(), TaskError>
     }
     anstream::println!("fetching {name} into {}", folder().display());
     // A ready program saves minutes of compilation.
-    let (prefix, mut conda) = (folder().join(name), Command::new("micromamba"));
-    conda.args(["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge", "--prefix"]);
-    if found("micromamba") && run(conda.arg(&prefix).arg(format!("{name}={version}"))).is_ok() {
+    let prefix = folder().join(name);
+    if fetch_from_conda(&prefix, &format!("{name}={version}")) {
         return add_launcher(&prefix.join("bin").join(name));
     }
     let mut install =
         cargo(&["install", "--locked", "--debug", name, "--version", &format!("^{version}"), "--root"]);
     run(install.arg(folder()).env("CARGO_PROFILE_DEV_DEBUG", "false")).map(drop)
+}
+
+/// Installs a package of conda-forge below `prefix`, if this machine has micromamba.
+fn fetch_from_conda(prefix: &Path, package: &str) -> bool {
+    let mut conda = Command::new("micromamba");
+    conda.args(["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge", "--prefix"]);
+    found("micromamba") && run(conda.arg(prefix).arg(package)).is_ok()
+}
+
+/// Fetches Node.js and npm, unless this machine's are new enough. Returns the reason on failure.
+pub fn ensure_nodejs() -> Result<(), String> {
+    let is_usable = || {
+        let major = output(Command::new("node").args(["--print", "parseInt(process.versions.node)"]));
+        major.and_then(|major| major.parse().ok()) >= Some(NODEJS_MIN) && found("npm")
+    };
+    if is_usable() {
+        return Ok(());
+    }
+    anstream::println!("fetching Node.js {NODEJS} into {}", nodejs().display());
+    // Without micromamba, the npm of Debian fetches both.
+    if !fetch_from_conda(&nodejs(), &format!("nodejs={NODEJS}")) && ensure("npm", "npm") {
+        let processor = if std::env::consts::ARCH == "aarch64" { "arm64" } else { "x64" };
+        let mut npm = Command::new("npm");
+        npm.args(["install", "--global", "--ignore-scripts", "--no-audit", "--no-fund", "--prefix"])
+            .arg(nodejs());
+        run(npm.args([format!("node-linux-{processor}@{NODEJS}"), format!("npm@{NPM}")]))
+            .map_err(|error| error.to_string())?;
+    }
+    is_usable().then_some(()).ok_or_else(|| format!("install Node.js {NODEJS_MIN} or later, with npm"))
 }
 
 /// Returns whether `program` is available, after fetching its Debian package if necessary.

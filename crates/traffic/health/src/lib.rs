@@ -7,14 +7,11 @@ mod exchange;
 mod external;
 mod media;
 mod path;
-mod probe_slots;
 mod rise_fall;
 mod upstream;
 
 pub use announced::{AnnouncedPage, AnnouncementPoller};
-pub use external::{
-    ExternalProbeResult, ExternalProbeResults, ExternalProber, PortResults, PortState, ProbePace,
-};
+pub use external::{IdentityPage, probe_identity, probe_port};
 pub use media::{
     MediaAnswer, MediaAnswers, MediaProbes, MediaTarget, ask as ask_for_media, stale_announcement_age,
 };

@@ -167,6 +167,11 @@ impl Fixture {
         std::mem::take(&mut *self.senders.lock())
     }
 
+    /// Keeps the provider from changing the route, until the result is dropped.
+    pub(super) fn hold_route(&self) -> impl Drop {
+        self.provider.as_ref().unwrap().hold()
+    }
+
     pub(super) const fn is_routed(&self) -> bool {
         self.provider.is_some()
     }

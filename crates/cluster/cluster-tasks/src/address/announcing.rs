@@ -1,25 +1,27 @@
 //! Keeps the `announcedIp` of this site's meeting instances up to date. A site announces a floating IP
 //! only after it has observed the address there. The intention to move it there is not enough.
 
-use super::floating_ip_supervisor::FloatingIpHandles;
+use super::floating_ip_driver::FloatingIpHandles;
 use super::provider_calls::ProviderStatusMap;
 use super::routes::Routes;
+use crate::observe::outside::ExternalProbeResults;
 use crate::peer::quorum::QuorumWatch;
 use crate::runtime::NodeRuntime;
+use crate::supervise::record_success;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use twinsite_announce::{Announcement, FloatingIpObservation, ObservedLocation, ReconcileResult, decide};
 use twinsite_consensus::Consensus;
 use twinsite_controller::{OutsideView, RoutingView};
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{
-    ClusterName, ClusterSpec, DisabledRule, DisabledRules, FloatingIpName, NodeId, SiteName, State, Step,
-    StepResult, Token, UpstreamName,
+    ClusterSpec, DisabledRule, DisabledRules, FloatingIpName, NodeId, SiteName, State, Step, StepResult,
+    Token, UpstreamName,
 };
 
 /// Interval between comparisons of the announced and the desired address when no event triggers one.
@@ -35,17 +37,8 @@ pub trait InstanceClient: Send + 'static {
     fn read_soon(&self);
 }
 
-/// Probes of the floating IPs from outside.
-pub trait ExternalProbes: Send + 'static {
-    /// Returns the latest probe result of each address, interpreted for this cluster.
-    fn answers(&mut self, cluster: &ClusterName) -> BTreeMap<FloatingIpName, OutsideView>;
-
-    /// Completes when a probe result changes.
-    fn changed(&mut self) -> impl Future<Output = ()> + Send;
-}
-
 /// Task that delivers the announced address to the meeting instances.
-pub struct AnnouncementTask<M: NodeRuntime, I: InstanceClient, O: ExternalProbes> {
+pub(crate) struct AnnouncementTask<M: NodeRuntime, I: InstanceClient> {
     pub me: NodeId,
     pub raft: Consensus<M>,
     /// Time of the last known quorum.
@@ -59,16 +52,16 @@ pub struct AnnouncementTask<M: NodeRuntime, I: InstanceClient, O: ExternalProbes
     /// The instances that receive the announcement.
     pub instances: I,
     /// External probes of the addresses.
-    pub outside: O,
+    pub outside: watch::Receiver<ExternalProbeResults>,
     /// The token of the last announcement, for reports.
     pub under: Arc<Mutex<Token>>,
     /// Notified when a change may affect the announcement.
     pub again: Arc<Notify>,
 }
 
-impl<M: NodeRuntime, I: InstanceClient, O: ExternalProbes> AnnouncementTask<M, I, O> {
+impl<M: NodeRuntime, I: InstanceClient> AnnouncementTask<M, I> {
     /// Delivers announcements until cancelled.
-    pub async fn run(mut self, stop: CancellationToken) {
+    pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut route_changes = self.routes.changes();
         let mut failures = BTreeMap::new();
         loop {
@@ -76,11 +69,14 @@ impl<M: NodeRuntime, I: InstanceClient, O: ExternalProbes> AnnouncementTask<M, I
                 let Some(done) = self.instances.deliver(wanted).await else { return };
                 self.record_delivery(&wanted, &done, &mut failures);
             }
+            if failures.is_empty() {
+                record_success();
+            }
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
                 () = self.again.notified() => {}
-                () = self.outside.changed() => {}
+                Ok(()) = self.outside.changed() => {}
                 Ok(()) = route_changes.changed() => {}
                 () = M::sleep(COMPARE_EVERY) => {}
             }
@@ -126,7 +122,12 @@ impl<M: NodeRuntime, I: InstanceClient, O: ExternalProbes> AnnouncementTask<M, I
             held: |ip: &FloatingIpName| {
                 self.ip_driver.of(ip).and_then(|ip_driver| ip_driver.observe().attached)
             },
-            outside: self.outside.answers(&spec.cluster),
+            outside: self
+                .outside
+                .borrow_and_update()
+                .iter()
+                .map(|(ip, result)| (ip.clone(), result.view(&spec.cluster)))
+                .collect(),
             routed_to: |ip: &FloatingIpName| match self
                 .provider_statuses
                 .of::<M>(ip)

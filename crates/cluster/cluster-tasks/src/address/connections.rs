@@ -15,6 +15,7 @@ mod connection_log;
 mod tests;
 
 use crate::runtime::NodeRuntime;
+use crate::supervise::record_success;
 use connection_log::{ConnectionLog, ConnectionReplica, PeerCursor, TooManyConnections};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
@@ -296,6 +297,7 @@ impl<S: OpenConnections, L: SyncTargets, W: ConnectionSync> ConnectionReplicator
             self.connections.record_served(self.source.served(), now);
             self.connections.expire(now);
             self.send_to_all_peers::<M>(&busy);
+            record_success();
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,

@@ -5,9 +5,10 @@
 
 use super::lease_task::FloatingIpDriver;
 use crate::runtime::NodeRuntime;
-use crate::supervise::Supervisor;
+use crate::supervise::{Supervisor, record_success};
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,6 +53,22 @@ pub struct FloatingIpDeps {
     pub guard: Arc<dyn GuardianApi>,
     /// Interface that the address is assigned to, if any. The guardian removes it from there.
     pub interface: Option<InterfaceName>,
+}
+
+/// Driver handles of all floating IPs that this node may hold. Clones share the map.
+#[derive(Clone, Default)]
+pub struct FloatingIpHandles(Arc<Mutex<BTreeMap<FloatingIpName, Arc<FloatingIpHandle>>>>);
+
+impl FloatingIpHandles {
+    /// Locks and returns the current map.
+    pub fn lock(&self) -> MutexGuard<'_, BTreeMap<FloatingIpName, Arc<FloatingIpHandle>>> {
+        self.0.lock()
+    }
+
+    /// Returns the handle for one address.
+    pub fn of(&self, ip: &FloatingIpName) -> Option<Arc<FloatingIpHandle>> {
+        self.lock().get(ip).cloned()
+    }
 }
 
 /// Handle to the driver task of one address.
@@ -176,6 +193,7 @@ impl FloatingIpHandle {
         let (failing, failed) = watch::channel(None);
         let provider = Arc::clone(&tools.provider);
         let held = Arc::default();
+        let name = format!("the driver of {ip}");
         let worker = Worker {
             ip,
             ports,
@@ -187,7 +205,7 @@ impl FloatingIpHandle {
             failing_since: None,
             failing,
         };
-        drop(M::spawn_urgent(supervisor.transient("a floating IP's worker", worker.run::<M>())));
+        drop(M::spawn_urgent(supervisor.transient(name, worker.run::<M>())));
         Arc::new(Self { orders, provider, held, drained: Mutex::default(), timing, failed })
     }
 
@@ -278,6 +296,7 @@ struct Worker {
 impl Worker {
     async fn run<M: NodeRuntime>(mut self) {
         loop {
+            record_success();
             match self.orders.next().await {
                 DriverCommand::Hold { token, until, void } => {
                     let held = self.hold(token, until, void).await;

@@ -3,53 +3,17 @@
 use super::floating_ip_driver::{FloatingIpDeps, FloatingIpHandle, ServedPorts};
 use super::lease_task::{AssignedDriver, FloatingIpDriver, LeaseIdentity, LeaseTask};
 use super::owner_watches::OwnerWatches;
-use crate::leader::controller_task::ControllerHandle;
+use crate::context::NodeContext;
 use crate::peer::peers::PeerRpc;
 use crate::runtime::NodeRuntime;
-use crate::supervise::Supervisor;
-use parking_lot::{Mutex, MutexGuard};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::Instrument;
-use twinsite_consensus::Consensus;
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
-use twinsite_model::{ClusterSpec, FloatingIpName, Incarnation, InterfaceName, NodeId};
-
-/// Driver handles of all floating IPs that this node may hold. Clones share the map.
-#[derive(Clone, Default)]
-pub struct FloatingIpHandles(Arc<Mutex<BTreeMap<FloatingIpName, Arc<FloatingIpHandle>>>>);
-
-impl FloatingIpHandles {
-    /// Locks and returns the current map.
-    pub fn lock(&self) -> MutexGuard<'_, BTreeMap<FloatingIpName, Arc<FloatingIpHandle>>> {
-        self.0.lock()
-    }
-
-    /// Returns the handle for one address.
-    pub fn of(&self, ip: &FloatingIpName) -> Option<Arc<FloatingIpHandle>> {
-        self.lock().get(ip).cloned()
-    }
-}
-
-/// Node-wide dependencies of the per-address tasks.
-pub struct NodeContext<M: NodeRuntime, P: PeerRpc> {
-    pub me: NodeId,
-    pub incarnation: Incarnation,
-    pub raft: Consensus<M>,
-    /// The local controller, used while this node is the leader.
-    pub controller_task: ControllerHandle,
-    /// Peer client, used while another node is the leader.
-    pub peers: P,
-    /// Supervisor of the tasks.
-    pub supervisor: Supervisor,
-    /// Driver handles, shared with the tasks that read which addresses are held.
-    pub ip_driver: FloatingIpHandles,
-    /// Notified to trigger an immediate report.
-    pub report_soon: Arc<Notify>,
-}
+use twinsite_model::{ClusterSpec, FloatingIpName, InterfaceName, NodeId};
 
 /// Manages the lease tasks of the floating IPs. A started task runs until this incarnation ends.
 pub(crate) struct FloatingIpSupervisor<M: NodeRuntime> {
@@ -61,6 +25,10 @@ pub(crate) struct FloatingIpSupervisor<M: NodeRuntime> {
     /// Aborts the lease tasks, without a release, when this supervisor is dropped.
     orphaned: CancellationToken,
     _orphans: DropGuard,
+}
+
+pub(crate) fn is_candidate(spec: &ClusterSpec, ip: &FloatingIpSpec, node: NodeId) -> bool {
+    spec.candidates(ip).any(|candidate| candidate.id == node)
 }
 
 /// Returns the ports of an address. The ports of a routed address need not be free, because every candidate
@@ -126,16 +94,6 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
         node_context: &NodeContext<M, P>,
         mut tools: impl FnMut(&FloatingIpSpec) -> Option<FloatingIpDeps>,
     ) {
-        let may_own = spec.node(node_context.me).is_some_and(|node| node.kind.may_own());
-        for (ip, agent) in &mut self.appointed {
-            if !may_own || spec.floating_ip(ip).is_none() {
-                agent.withdraw();
-                node_context.ip_driver.lock().remove(ip);
-            }
-        }
-        if !may_own {
-            return;
-        }
         for ip in &spec.floating_ips {
             let holds = self.appointed.get(&ip.name).and_then(|agent| agent.holds.as_ref());
             if let Some(holds) = holds.filter(|holds| holds.place == AddressBinding::of(ip)) {
@@ -143,10 +101,35 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
                 continue;
             }
             // Another address or interface under the same name: the old one is released before the new driver starts.
-            if let Some(tools) = tools(ip) {
+            if (holds.is_some() || is_candidate(spec, ip, node_context.me))
+                && let Some(tools) = tools(ip)
+            {
                 self.start_driver(spec, ip, tools, node_context);
             }
         }
+    }
+
+    /// Withdraws the drivers of addresses that this node may not own, and returns whether there was one. A node at a site
+    /// that is no longer allowed serves an address as long as it `is_leaving`.
+    pub(crate) fn withdraw_others<P: PeerRpc>(
+        &mut self,
+        spec: &ClusterSpec,
+        node_context: &NodeContext<M, P>,
+        is_leaving: impl Fn(&FloatingIpName) -> bool,
+    ) -> bool {
+        let me = node_context.me;
+        let may_own = spec.node(me).is_some_and(|node| node.kind.may_own());
+        let stays = |ip: &FloatingIpSpec| is_candidate(spec, ip, me) || may_own && is_leaving(&ip.name);
+        let kept: BTreeSet<_> = spec.floating_ips.iter().filter(|ip| stays(ip)).map(|ip| &ip.name).collect();
+        let mut has_withdrawn = false;
+        for (ip, task) in
+            self.appointed.iter_mut().filter(|(ip, task)| task.holds.is_some() && !kept.contains(ip))
+        {
+            task.withdraw();
+            node_context.ip_driver.lock().remove(ip);
+            has_withdrawn = true;
+        }
+        has_withdrawn
     }
 
     /// Applies port changes from the specification without moving the address. Call this only after the proxy
@@ -178,6 +161,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
             supervisor,
             ip_driver: all,
             report_soon,
+            ..
         } = node_context;
         let ip_driver = FloatingIpHandle::start::<M>(
             ip.name.clone(),
@@ -210,7 +194,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
             let stop = CancellationToken::new();
             let span = tracing::debug_span!("lease", ip = %ip.name);
             let run = supervisor.transient(
-                "a floating IP's agent",
+                format!("the lease of {}", ip.name),
                 agent.run(owners.watch(&ip.name), stop.clone()).instrument(span),
             );
             let orphaned = self.orphaned.clone();

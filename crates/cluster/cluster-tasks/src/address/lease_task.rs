@@ -5,6 +5,7 @@ use super::owner_watches::OwnerWatch;
 use crate::leader::controller_task::ControllerHandle;
 use crate::peer::peers::PeerRpc;
 use crate::runtime::NodeRuntime;
+use crate::supervise::record_success;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
@@ -144,6 +145,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                 self.switch_driver();
                 changing = false;
             }
+            record_success();
             if shutting_down && stopping.is_none() && self.is_release_settled(shutdown_at) {
                 return;
             }

@@ -1,6 +1,7 @@
 //! Passes the owner of each floating IP, and the leader, to the lease tasks. A revision then wakes only the task of its address.
 
 use crate::runtime::NodeRuntime;
+use crate::supervise::record_success;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,6 +50,7 @@ impl OwnerWatches {
             let leader = status.borrow_and_update().leader;
             self.leader.send_if_modified(|known| std::mem::replace(known, leader) != leader);
             self.publish(raft.state());
+            record_success();
             tokio::select! {
                 biased;
                 change = changes.next() => match change {

@@ -15,6 +15,7 @@ pub use status::{ProviderCallStatus, ProviderStatusMap};
 use crate::peer::peers::PeerRpc;
 use crate::peer::quorum::{confirmed_state, wait_for_change};
 use crate::runtime::NodeRuntime;
+use crate::supervise::record_success;
 use crate::timing::timing;
 use schedule::{PollIntervals, PollSchedule};
 use std::sync::Arc;
@@ -69,6 +70,9 @@ impl<M: NodeRuntime, P: PeerRpc> ProviderCallRunner<M, P> {
                 continue;
             }
             let wait = self.poll_if_due(&state, &mut schedule).await;
+            if self.provider_statuses.of::<M>(&self.ip).read_error.is_none() {
+                record_success();
+            }
             let is_as_before = |now: &State| {
                 now.spec.is_some() == state.spec.is_some() && self.call_state(now) == self.call_state(&state)
             };

@@ -8,7 +8,7 @@ use super::notices;
 use super::transfer_leadership::transfer_leadership_to;
 use crate::peer::peers::PeerRpc;
 use crate::runtime::NodeRuntime;
-use crate::supervise::Supervisor;
+use crate::supervise::{Supervisor, record_success};
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -249,6 +249,7 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
                 () = sleep => self.inputs.push(Input::Tick),
             }
             self.process_inputs(&results);
+            record_success();
         }
     }
 
@@ -383,7 +384,7 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
     /// log, and a move could be aborted before its fence was complete.
     fn propose(&self, proposals: Vec<(ProposalId, u64, Proposal)>, results: mpsc::Sender<Input>) {
         let raft = self.raft.clone();
-        drop(M::spawn(self.supervisor.transient("a proposal", async move {
+        drop(M::spawn(self.supervisor.step("a proposal", async move {
             let begun = proposals.into_iter().map(|(ticket, term, proposal)| {
                 let (raft, results) = (&raft, &results);
                 async move {
@@ -404,7 +405,7 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
     /// Starts a new quorum round, then waits until the local state has caught up with it.
     fn start_round(&self, round: RoundId, results: mpsc::Sender<Input>) {
         let raft = self.raft.clone();
-        drop(M::spawn(self.supervisor.transient("a quorum round", async move {
+        drop(M::spawn(self.supervisor.step("a quorum round", async move {
             let caught_up = async {
                 let index = raft.read_index().await.map_err(|_| QuorumRoundError)?;
                 raft.wait_applied(index, APPLY_MAX).await.map_err(|_| QuorumRoundError)
@@ -446,7 +447,13 @@ mod tests {
 
     fn start_controller(raft: &Raft) -> ControllerHandle {
         let stop = CancellationToken::new();
-        ControllerHandle::start(ME, raft.clone(), NoPeers, &Supervisor::new(stop.clone()), stop)
+        ControllerHandle::start(
+            ME,
+            raft.clone(),
+            NoPeers,
+            &Supervisor::new::<TokioRuntime>(stop.clone()),
+            stop,
+        )
     }
 
     async fn wait_for_leader_term(controller_task: &ControllerHandle) {

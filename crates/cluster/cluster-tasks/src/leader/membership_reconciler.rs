@@ -7,6 +7,7 @@ mod recovery;
 use super::controller_task::ControllerHandle;
 use super::recovery::RecoveryNote;
 use crate::runtime::NodeRuntime;
+use crate::supervise::record_success;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,6 +64,8 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
             let leads = status.borrow_and_update().is_leader;
             if leads && let Err(why) = self.reconcile(&mut complaints).await {
                 tracing::debug!(%why, "cluster reconciliation failed; retrying");
+            } else {
+                record_success();
             }
             tokio::select! {
                 biased;

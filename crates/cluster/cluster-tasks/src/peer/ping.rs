@@ -2,6 +2,7 @@
 
 use super::peers::PeerRpc;
 use crate::runtime::NodeRuntime;
+use crate::supervise::record_success;
 use crate::timing::timing;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -9,10 +10,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::Consensus;
-use twinsite_model::{NodeId, State};
+use twinsite_model::{NodeId, State, Timing};
 
 /// Number of other edge nodes that an edge node pings in each round. Otherwise the pings grow with the square of the nodes.
 const EDGES_IN_TURN: usize = 4;
+
+/// Returns the interval between pings, which is also their timeout.
+pub(crate) fn ping_interval(timing: &Timing) -> Duration {
+    (timing.lease / 2).clamp(Duration::from_millis(100), Duration::from_secs(1))
+}
 
 /// Pings the other nodes periodically, so that each node knows which peers it could reach as leader.
 pub async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
@@ -23,7 +29,7 @@ pub async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
 ) {
     let mut last_edge = NodeId(0);
     loop {
-        let every = (timing(&raft).lease / 2).clamp(Duration::from_millis(100), Duration::from_secs(1));
+        let every = ping_interval(&timing(&raft));
         let others = peers.others();
         for node in &due(&raft.state(), raft.node(), &others, &mut last_edge) {
             let (peers, heard, node) = (peers.clone(), Arc::clone(&heard), *node);
@@ -37,6 +43,7 @@ pub async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
                 }
             }));
         }
+        record_success();
         tokio::select! {
             biased;
             () = stop.cancelled() => return,

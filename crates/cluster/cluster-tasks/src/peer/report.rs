@@ -8,6 +8,7 @@ use crate::address::provider_calls::ProviderStatusMap;
 use crate::address::routes::Routes;
 use crate::leader::controller_task::ControllerHandle;
 use crate::runtime::NodeRuntime;
+use crate::supervise::record_success;
 use crate::timing::timing;
 use std::future::Future;
 use std::sync::Arc;
@@ -70,7 +71,7 @@ impl PendingVotes {
 }
 
 /// Task that sends this node's reports.
-pub struct Reporter<M: NodeRuntime, P: PeerRpc, O: ProbeSource> {
+pub(crate) struct Reporter<M: NodeRuntime, P: PeerRpc, O: ProbeSource> {
     pub me: NodeId,
     pub raft: Consensus<M>,
     /// The local controller, used while this node is the leader.
@@ -88,7 +89,7 @@ pub struct Reporter<M: NodeRuntime, P: PeerRpc, O: ProbeSource> {
 
 impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
     /// Reports until cancelled.
-    pub async fn run(mut self, stop: CancellationToken) {
+    pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut status = self.raft.status();
         let mut seq = 0;
         let (mut tracker, acknowledged) = (VoteTracker::default(), Arc::new(AtomicU64::new(0)));
@@ -136,6 +137,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
                 &timing,
             );
             self.quorum.refresh(&self.raft, &timing);
+            record_success();
             let (quiet, mut due) = (QUIET_PER_TEN_ADDRESSES.saturating_mul(addresses / 10), next);
             while M::boot_now() < next {
                 tokio::select! {
@@ -202,7 +204,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             (self.routes.clone(), self.provider_statuses.clone(), M::boot_now());
         let adopt = move |digest: ProviderDigest| {
             statuses.adopt(requested, &digest);
-            routes.update(requested, digest.routes);
+            routes.update(requested, digest);
         };
         if leader == self.me {
             if self.controller_task.report(report).is_ok() {

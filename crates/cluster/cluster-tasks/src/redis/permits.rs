@@ -6,6 +6,7 @@ use super::holder::PermitGrant;
 use crate::peer::peers::PeerRpc;
 use crate::peer::quorum::{confirmed_state, wait_for_change};
 use crate::runtime::NodeRuntime;
+use crate::supervise::record_success;
 use crate::timing::timing;
 use parking_lot::{Mutex, MutexGuard};
 use std::net::SocketAddr;
@@ -138,6 +139,7 @@ impl PermitIssuer {
                     None => self.stop(state.redis.token()),
                     Some(primary) => self.renew(me, &raft, &peers, primary).await,
                 }
+                record_success();
                 M::sleep(again).await;
             };
             tokio::select! {

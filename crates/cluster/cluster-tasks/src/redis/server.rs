@@ -5,6 +5,7 @@ use super::probes;
 use super::status::LocalRedisStatus;
 use crate::peer::quorum::wait_for_change;
 use crate::runtime::NodeRuntime;
+use crate::supervise::record_success;
 use crate::timing::timing;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -57,6 +58,7 @@ impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
             } else {
                 self.beside.record(M::boot_now(), None, None);
             }
+            record_success();
             // Commands wait until the leader has seen both new roles.
             let is_swapping =
                 state.redis.switch.as_ref().is_some_and(|switch| switch.fenced && switch.to.is_some());

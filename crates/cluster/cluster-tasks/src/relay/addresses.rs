@@ -1,14 +1,14 @@
 //! This node's role at each floating IP whose connections can be kept.
 
 use super::grants::Grants;
-use crate::address::floating_ip_driver::FloatingIpHandle;
-use crate::address::floating_ip_supervisor::FloatingIpHandles;
+use crate::address::arrivals::{Arrival, Arrivals};
+use crate::address::floating_ip_driver::{FloatingIpHandle, FloatingIpHandles};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
-use twinsite_model::{BootTime, NodeId, State, Step, StepResult};
+use twinsite_model::{BootTime, NodeId, State};
 
 /// Whether the connections of an address can be kept. A loopback address belongs to a cluster on one machine.
 pub const fn can_keep(ip: &FloatingIpSpec) -> bool {
@@ -36,7 +36,7 @@ struct Roles {
 pub(super) struct AddressRoles(Arc<Mutex<Roles>>);
 
 impl AddressRoles {
-    pub(super) fn follow(&self, me: NodeId, state: &State, handles: &FloatingIpHandles) {
+    pub(super) fn follow(&self, me: NodeId, state: &State, arrivals: &Arrivals, handles: &FloatingIpHandles) {
         let Some(spec) = &state.spec else { return };
         let own = spec
             .floating_ips
@@ -44,15 +44,8 @@ impl AddressRoles {
             .filter(|ip| can_keep(ip) && spec.candidates(ip).any(|node| node.id == me));
         let roles = own.map(|ip| {
             let role = if ip.provider.is_routed() {
-                let operation = state.floating_ips.get(&ip.name).and_then(|entry| entry.operation.as_ref());
-                let is_pending = operation.filter(|it| it.token.is_some()).is_some_and(|operation| {
-                    !matches!(
-                        operation.step(Step::Observe).and_then(|it| it.finished),
-                        Some((_, StepResult::Done))
-                    )
-                });
                 let is_owner = state.owner(&ip.name).is_some_and(|owner| owner.node == me);
-                Role::Routed { is_confirmed_here: is_owner && !is_pending }
+                Role::Routed { is_confirmed_here: is_owner && arrivals.of(&ip.name) != Arrival::Pending }
             } else {
                 Role::Leased(handles.of(&ip.name).as_ref().map(Arc::downgrade).unwrap_or_default())
             };

@@ -39,20 +39,57 @@ pub(super) enum Peer {
     Node(NodeId),
 }
 
+/// The state of a connection at its carrier. It only advances.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum FlowState {
+    /// The forwarders are told to divert its packets. Its socket is unchanged.
+    Listed,
+    /// Its socket sends and receives through the relay.
+    Bound,
+    /// The socket has sent its last byte, or the client has sent a reset.
+    Ending,
+    /// The socket has sent a reset. The kernel would answer further packets outside the relay.
+    Reset,
+}
+
 struct KeptFlow {
     socket: Arc<dyn KeptSocket>,
-    is_bound: bool,
+    state: FlowState,
     /// Time of the last packet, or else of the listing.
     active_at: BootTime,
-    /// Whether the socket has sent its last byte, or the client has sent a reset.
-    is_ending: bool,
-    /// Whether the socket has sent a reset. The kernel would answer further packets outside the relay.
-    is_reset: bool,
 }
 
 impl KeptFlow {
+    fn is_bound(&self) -> bool {
+        self.state != FlowState::Listed
+    }
+
+    fn begin_end(&mut self) {
+        if self.state == FlowState::Bound {
+            self.state = FlowState::Ending;
+        }
+    }
+
     fn has_ended(&self) -> bool {
-        self.is_reset || (self.is_ending || !self.is_bound) && !self.socket.is_open()
+        match self.state {
+            FlowState::Listed | FlowState::Ending => !self.socket.is_open(),
+            FlowState::Bound => false,
+            FlowState::Reset => true,
+        }
+    }
+
+    /// Returns the change that removes the connection from the list, if that is due.
+    fn removal(&self, now: BootTime, timeout: Duration) -> Option<FlowChange> {
+        let (quiet, is_open) = (now.since(self.active_at), self.socket.is_open());
+        let is_over = match self.state {
+            // TCP does not repeat a reset, so the owner does.
+            FlowState::Reset => return Some(FlowChange::Aborted),
+            // A failed handover leaves such connections. They continue without the relay.
+            FlowState::Listed => quiet > 2 * timeout || !is_open,
+            FlowState::Bound => quiet > UNSENT_LINGER && !is_open,
+            FlowState::Ending => quiet >= LINGER && !is_open,
+        };
+        is_over.then_some(FlowChange::Closed)
     }
 }
 
@@ -70,14 +107,24 @@ impl Link {
     }
 }
 
+/// Where the replies of an address go.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum PathState {
+    /// No link serves the address: none has yet, or the last has fallen silent.
+    #[default]
+    Unserved,
+    /// The forwarder at this link sends them.
+    Served(u64),
+    /// The last owner has reported its release. No owner has then reset the clients, so they can wait longer.
+    Vacant,
+}
+
 /// The way of an address's replies.
 #[derive(Default)]
 struct ReplyPath {
     /// Whether a provider routes the address. Its route may be ahead of the agreed owner, or behind.
     is_routed: bool,
-    link: Option<u64>,
-    /// Whether the last link has reported a release, instead of falling silent. No owner has then reset the clients.
-    is_vacant: bool,
+    state: PathState,
     /// Time of the last message on that link.
     alive_at: BootTime,
     /// Time at which a handover last listed connections.
@@ -88,11 +135,16 @@ struct ReplyPath {
 
 impl ReplyPath {
     fn is_lost(&self, now: BootTime, timeout: Duration) -> bool {
-        now.since(self.alive_at) > if self.is_vacant { VACANCY_TIMEOUTS * timeout } else { timeout }
+        now.since(self.alive_at)
+            > if self.state == PathState::Vacant { VACANCY_TIMEOUTS * timeout } else { timeout }
+    }
+
+    const fn link(&self) -> Option<u64> {
+        if let PathState::Served(id) = self.state { Some(id) } else { None }
     }
 
     fn switch_to(&mut self, id: u64, link: &Link, now: BootTime) {
-        (self.link, self.is_vacant, self.alive_at) = (Some(id), false, now);
+        (self.state, self.alive_at) = (PathState::Served(id), now);
         for (flow, packet) in std::mem::take(&mut self.waiting).into_packets() {
             link.outbox.push(flow, packet);
         }
@@ -116,7 +168,7 @@ impl Carrier {
 
     /// Returns the number of connections that depend on this process.
     pub(super) fn count(&self) -> usize {
-        self.flows.values().filter(|kept| kept.is_bound && !kept.has_ended()).count()
+        self.flows.values().filter(|kept| kept.is_bound() && !kept.has_ended()).count()
     }
 
     /// Lists connections at all forwarders. Returns the version that they must confirm before the sockets are bound.
@@ -132,13 +184,12 @@ impl Carrier {
         let mut changes = Vec::new();
         for socket in sockets {
             // A concurrent sweep may have bound this socket meanwhile.
-            if self.flows.get(&socket.flow()).is_some_and(|kept| kept.is_bound && kept.socket.is_open()) {
+            if self.flows.get(&socket.flow()).is_some_and(|kept| kept.is_bound() && kept.socket.is_open()) {
                 continue;
             }
             let socket = Arc::clone(socket);
             changes.push((socket.flow(), FlowChange::Added));
-            let kept =
-                KeptFlow { socket, is_bound: false, active_at: now, is_ending: false, is_reset: false };
+            let kept = KeptFlow { socket, state: FlowState::Listed, active_at: now };
             self.flows.insert(kept.socket.flow(), kept);
         }
         self.announce(&changes);
@@ -154,8 +205,10 @@ impl Carrier {
 
     /// Binds the socket of a listed connection.
     pub(super) fn bind(&mut self, flow: Flow) -> io::Result<()> {
-        if let Some(kept) = self.flows.get_mut(&flow).filter(|kept| !kept.is_bound) {
-            kept.is_bound = kept.socket.bind()?;
+        if let Some(kept) = self.flows.get_mut(&flow).filter(|kept| !kept.is_bound())
+            && kept.socket.bind()?
+        {
+            kept.state = FlowState::Bound;
         }
         Ok(())
     }
@@ -181,9 +234,9 @@ impl Carrier {
 
     /// Removes a link. A newer link to the same peer inherits its replies.
     pub(super) fn disconnect(&mut self, id: u64) {
-        let successor = self.successor(id);
+        let next = self.successor(id).map_or(PathState::Unserved, PathState::Served);
         self.links.remove(&id);
-        self.paths.values_mut().filter(|path| path.link == Some(id)).for_each(|path| path.link = successor);
+        self.paths.values_mut().filter(|path| path.link() == Some(id)).for_each(|path| path.state = next);
     }
 
     /// Whether a peer has a link to its current process, with the current certificates of both ends.
@@ -215,9 +268,12 @@ impl Carrier {
             return false;
         };
         kept.active_at = now;
-        kept.is_ending |= header.is_fin();
-        kept.is_reset |= header.is_reset();
-        match path.link.and_then(|id| self.links.get(&id)) {
+        if header.is_reset() {
+            kept.state = FlowState::Reset;
+        } else if header.is_fin() {
+            kept.begin_end();
+        }
+        match path.link().and_then(|id| self.links.get(&id)) {
             Some(link) => link.outbox.push(flow, packet.to_vec()),
             None => path.waiting.push(flow, packet.to_vec()),
         }
@@ -238,12 +294,12 @@ impl Carrier {
         let held_before = message.status.map(|status| link.status.replace(status).unwrap_or_default().held);
         for (address, path) in &mut self.paths {
             let is_new = held_before.as_ref().is_some_and(|held| !held.contains(address));
-            if link.holds(*address) && (is_new || path.link.is_none()) {
+            if link.holds(*address) && (is_new || path.link().is_none()) {
                 path.switch_to(id, link, now);
-            } else if path.link == Some(id) && (path.is_routed || link.holds(*address)) {
+            } else if path.link() == Some(id) && (path.is_routed || link.holds(*address)) {
                 path.alive_at = now;
-            } else if path.link == Some(id) {
-                (path.link, path.is_vacant) = (None, true);
+            } else if path.link() == Some(id) {
+                path.state = PathState::Vacant;
             }
         }
         let mut packets = message.packets;
@@ -263,36 +319,23 @@ impl Carrier {
             return false;
         }
         kept.active_at = now;
-        kept.is_ending |= header.is_reset();
+        if header.is_reset() {
+            kept.begin_end();
+        }
         if let (Some(path), Some(link)) = (self.paths.get_mut(&flow.address), self.links.get(&id))
-            && path.link != Some(id)
+            && path.link() != Some(id)
             && (path.is_routed || link.holds(flow.address))
         {
             path.switch_to(id, link, now);
         }
-        !kept.is_reset
+        kept.state != FlowState::Reset
     }
 
     /// Removes what has ended.
     pub(super) fn expire(&mut self, now: BootTime, timeout: Duration) {
         self.abort_unserved(now, timeout);
-        let is_over = |kept: &KeptFlow| match now.since(kept.active_at) {
-            // A failed handover leaves such connections. They continue without the relay.
-            quiet if !kept.is_bound => quiet > 2 * timeout || !kept.socket.is_open(),
-            quiet if quiet < LINGER => false,
-            quiet => kept.has_ended() || quiet > UNSENT_LINGER && !kept.socket.is_open(),
-        };
-        // TCP does not repeat a reset, so the owner does.
-        let end = |kept: &KeptFlow| {
-            if kept.is_reset {
-                Some(FlowChange::Aborted)
-            } else {
-                is_over(kept).then_some(FlowChange::Closed)
-            }
-        };
-        self.unlist(
-            &self.flows.iter().filter_map(|(flow, kept)| Some((*flow, end(kept)?))).collect::<Vec<_>>(),
-        );
+        let ended = self.flows.iter().filter_map(|(flow, kept)| Some((*flow, kept.removal(now, timeout)?)));
+        self.unlist(&ended.collect::<Vec<_>>());
         let flows = &self.flows;
         self.paths.retain(|address, path| {
             now.since(path.listed_at) < timeout || flows.keys().any(|flow| flow.address == *address)
@@ -303,9 +346,9 @@ impl Carrier {
     fn abort_unserved(&mut self, now: BootTime, timeout: Duration) {
         let (mut changes, mut count) = (Vec::new(), 0);
         for (address, path) in self.paths.iter_mut().filter(|(_, path)| path.is_lost(now, timeout)) {
-            (path.link, path.alive_at, path.waiting) = (None, now, PacketQueue::default());
+            (path.state, path.alive_at, path.waiting) = (PathState::Unserved, now, PacketQueue::default());
             for (flow, kept) in
-                self.flows.iter().filter(|(flow, kept)| flow.address == *address && kept.is_bound)
+                self.flows.iter().filter(|(flow, kept)| flow.address == *address && kept.is_bound())
             {
                 // The close of an ended connection may not have reached its client either.
                 changes.push((*flow, FlowChange::Aborted));

@@ -7,6 +7,7 @@
 
 use super::Relay;
 use super::carrier::{KeptSocket, Peer};
+use crate::address::arrivals::{Arrival, Arrivals, assignment};
 use crate::runtime::NodeRuntime;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,7 +17,9 @@ use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_controller::keeps_connections;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{FloatingIpName, Incarnation, NodeId, OperationId, State, Step};
+use twinsite_model::{
+    DisabledRule, DisabledRules, FloatingIpName, Incarnation, NodeId, Operation, OperationId, State, Step,
+};
 
 /// Interval at which new connections are bound. A provider's switch resets those that are newer.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(20);
@@ -66,21 +69,26 @@ struct Sweep {
 
 impl Relay {
     /// Begins and ends the handovers of this incarnation's moves.
-    pub(super) fn follow_moves<M: NodeRuntime>(&self, state: &State, incarnation: Incarnation) {
-        let operation = |ip: &FloatingIpName| state.floating_ips.get(ip)?.operation.as_ref();
+    pub(super) fn follow_moves<M: NodeRuntime>(
+        &self,
+        state: &State,
+        incarnation: Incarnation,
+        arrivals: &Arrivals,
+    ) {
         let mut handovers = self.0.handovers.lock();
-        handovers.retain(|ip, it| {
-            it.operation.is_none_or(|id| operation(ip).is_some_and(|running| running.id == id))
+        handovers.retain(|ip, handover| {
+            let Some(operation) = handover.operation else { return true };
+            let is_routed_here = handover.sweep.is_routed && arrivals.of(ip) != Arrival::Completed;
+            let next = next_owner(state, ip, operation, is_routed_here).filter(|node| *node != self.0.me);
+            handover.sweep.targets = next.into_iter().collect();
+            next.is_some()
         });
         for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips) {
-            let Some(operation) = operation(&ip.name).filter(|it| it.current() == Some(Step::Drain)) else {
-                continue;
+            let is_own = |operation: &&Operation| {
+                let from = operation.from.as_ref().map(|owner| (owner.node, owner.incarnation));
+                from == Some((self.0.me, incarnation)) && operation.target != self.0.me
             };
-            let is_own = operation
-                .from
-                .as_ref()
-                .is_some_and(|it| (it.node, it.incarnation) == (self.0.me, incarnation));
-            if is_own
+            if let Some(operation) = move_to_prepare(state, ip, arrivals).filter(is_own)
                 && keeps_connections(operation.kind, operation.reason)
                 && self.0.roles.is_known(ip.address)
             {
@@ -191,6 +199,9 @@ impl Relay {
             let finish = async {
                 let version = relay.detach::<M>(&sweep).await?;
                 is_kept = true;
+                if DisabledRules::for_thread().has(DisabledRule::LastConnectionsUnconfirmed) {
+                    return Ok(());
+                }
                 relay.confirmed::<M>(version, &sweep.targets).await
             };
             let ended = M::timeout(timeout, finish).await.unwrap_or(Err(HandoverError::TimedOut));
@@ -221,6 +232,32 @@ impl Relay {
             }
             M::sleep(DETACH_RETRY).await;
         }
+    }
+}
+
+/// Returns the move of an address whose packets still go to its former owner.
+fn move_to_prepare<'a>(state: &'a State, ip: &FloatingIpSpec, arrivals: &Arrivals) -> Option<&'a Operation> {
+    let running = state.floating_ips.get(&ip.name)?.operation.as_ref();
+    if let Some(draining) = running.filter(|operation| operation.current() == Some(Step::Drain)) {
+        return Some(draining);
+    }
+    // A provider takes its time, so a node that has missed the drain can still hand over.
+    (ip.provider.is_routed() && arrivals.of(&ip.name) == Arrival::Pending)
+        .then(|| assignment(state, &ip.name))?
+}
+
+/// Returns the node that gets the connections of a handover; `None` if its move is over. A move of a routed address
+/// lasts while the provider may still route it here, also after its timeout.
+fn next_owner(
+    state: &State,
+    ip: &FloatingIpName,
+    operation: OperationId,
+    is_routed_here: bool,
+) -> Option<NodeId> {
+    let entry = state.floating_ips.get(ip)?;
+    match &entry.operation {
+        Some(running) if running.id == operation => Some(running.target),
+        _ => entry.owner.as_ref().map(|owner| owner.node).filter(|_| is_routed_here),
     }
 }
 

@@ -13,7 +13,7 @@ fn rare_heartbeats(options: &mut crate::RaftOptions) {
 }
 
 /// openraft stamps a heartbeat when it is sent and compares with `>` (`SendStamp`, `handle_get_linearizer`,
-/// `PendingReadQueue::drain_satisfied` in 0.10.0-alpha.37). The response to a heartbeat sent before the read
+/// `PendingReadQueue::drain_satisfied` in 0.10.2). The response to a heartbeat sent before the read
 /// must not confirm the read, even if it arrives later.
 #[tokio::test(start_paused = true)]
 async fn an_answer_to_an_earlier_heartbeat_does_not_answer_a_later_read() {

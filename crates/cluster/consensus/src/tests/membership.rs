@@ -166,30 +166,14 @@ async fn a_node_that_missed_too_much_gets_a_snapshot() {
     assert_eq!(node.state(), leader.state());
 }
 
-/// openraft runs both steps of a change in the calling task. If that task ends in between, by a crash or a
-/// timeout, the configuration stays joint until the second step is requested.
+/// An older leader took two steps for a change. If it ended in between, the configuration stays joint.
 #[tokio::test(start_paused = true)]
 async fn a_change_that_was_left_half_done_can_be_finished() {
     let (cluster, leader) = with_a_learner().await;
-
-    // The first step reaches no peer, and the caller is cancelled before it does.
-    let me = leader.node().0;
-    let others: Vec<_> = (1..=4).filter(|node| *node != me).collect();
-    cluster.net.cut(me, &others, true);
-    let queries_peers = leader.clone();
-    let promotion = tokio::spawn(async move { queries_peers.promote(NodeId(4)).await });
-    wait_for(&leader, "the first step", |status| status.voters().count() == 4).await;
-    promotion.abort();
-    cluster.net.cut(me, &others, false);
-    let leader = cluster.leader_among(&[1, 2, 3]).await;
+    retry(|| leader.begin_joint_promotion(NodeId(4))).await.unwrap();
     cluster.propose("between").await;
-    if leader.status().borrow().voters().count() == 4 {
-        assert!(leader.status().borrow().is_changing, "no node takes the second step unasked");
-        retry(|| leader.finish_change()).await.unwrap();
-    } else {
-        // An election has undone the first step.
-        retry(|| leader.promote(NodeId(4))).await.unwrap();
-    }
+    assert!(leader.status().borrow().is_changing, "no node takes the second step unasked");
+    retry(|| leader.finish_change()).await.unwrap();
     wait_for(&leader, "four voters", |status| status.voters().count() == 4 && !status.is_changing).await;
     cluster.propose("after").await;
 }

@@ -1,4 +1,4 @@
-//! A node acknowledges no entry while its disk stalls. `OVERVIEW.md` describes trap 12 of openraft 0.10.0-alpha.37.
+//! A node acknowledges no entry while its disk stalls. `OVERVIEW.md` describes trap 12 of openraft 0.10.2.
 
 use super::harness::{Net, Node, options, proposal, timing, until_ok, wait_for};
 use super::storage::{initialise_single, single};

@@ -1,4 +1,4 @@
-//! One test for each known trap of openraft 0.10.0-alpha.37. `OVERVIEW.md` lists the countermeasures.
+//! One test for each known trap of openraft 0.10.2. `OVERVIEW.md` lists the countermeasures.
 
 use super::harness::{
     Cluster, DEADLINE, MemoryTransport, MessageKind, Net, Node, options, proposal, timing, until_ok,

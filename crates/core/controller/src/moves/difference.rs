@@ -21,7 +21,7 @@ const BACK_OFF: [Duration; 3] = [Duration::from_mins(1), Duration::from_mins(4),
 /// Time without a move that resets the back-off.
 const QUIET: Duration = Duration::from_hours(1);
 /// The line in a move's evidence that marks it as an attempt. Stored histories contain it, so it must stay the same.
-pub(crate) const ATTEMPT: &str = "only probes from outside show this fault";
+pub const ATTEMPT: &str = "only probes from outside show this fault";
 
 /// A fault of the owner, with the candidates that are better.
 #[derive(Debug, Clone, PartialEq, Eq)]

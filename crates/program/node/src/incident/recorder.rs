@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_api::describe::{NodeNames, describe_event};
+use twinsite_cluster_tasks::{ExternalProbeResult, ExternalProbeResults, Responder};
 use twinsite_controller::Notice;
 use twinsite_drill::report::DrillReport;
-use twinsite_health::{ExternalProbeResult, ExternalProbeResults};
 use twinsite_model::state::NodeIncarnation;
 use twinsite_model::{
     Event, FloatingIpName, Incarnation, NodeId, Operation, OperationId, OperationKind, Outcome, State,
@@ -225,7 +225,7 @@ impl IncidentRecorder {
                 continue;
             }
             let (what, answers) = match answer {
-                ExternalProbeResult::Answered { node, token, .. } => {
+                ExternalProbeResult::Answered(Responder { node, token, .. }) => {
                     let name = self.names.name(*node);
                     (format!("{ip}: {name} answers ({token})"), Some(name))
                 }

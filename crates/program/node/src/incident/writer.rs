@@ -5,12 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
-use twinsite_cluster_tasks::NodeRuntime;
+use twinsite_cluster_tasks::{ExternalProbeResults, NodeRuntime, record_success};
 use twinsite_consensus::{StateChange, TokioRuntime};
 use twinsite_controller::Notice;
 use twinsite_drill::archive::Archive;
 use twinsite_drill::report::DrillReport;
-use twinsite_health::ExternalProbeResults;
 use twinsite_model::State;
 
 /// Name of the report folder in the data directory.
@@ -65,6 +64,7 @@ impl IncidentWriter {
         stop: CancellationToken,
     ) {
         loop {
+            record_success();
             let due = self.incident_recorder.next_due().map(|at| at.since(TokioRuntime::wall_now()));
             let sleep = async {
                 match due {

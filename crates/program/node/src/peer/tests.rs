@@ -121,7 +121,7 @@ impl PeerServerFixture {
             me,
             raft.clone(),
             peers.clone(),
-            &Supervisor::new(stop.clone()),
+            &Supervisor::new::<TokioRuntime>(stop.clone()),
             stop.clone(),
         );
         let store = Arc::new(EmbeddedStore::new(StubCluster(raft.clone())));

@@ -1,7 +1,6 @@
 //! Holds floating IPs: the guardian, the kernel, the providers, and the path to the clients.
 
 pub(crate) mod connections;
-pub(crate) mod drain;
 pub(crate) mod floating_ip_deps;
 pub(crate) mod guardian_handle;
 pub(crate) mod host_network;

@@ -66,7 +66,7 @@ impl NodeBackend {
         if !self.quorum().0 {
             return voters.no_quorum(&self.shared);
         }
-        let state = self.shared.raft.state();
+        let state = self.shared.node.raft.state();
         let hint = leader.filter(|leader| voters.heard.contains(leader)).and_then(|leader| {
             let node = state.spec.as_ref()?.node(leader)?;
             Some(LeaderHint { node: leader, name: node.name.to_string(), api: node.api })
@@ -75,12 +75,12 @@ impl NodeBackend {
     }
 
     fn voters(&self) -> Voters {
-        let heard = self.shared.peers_heard.lock().clone();
-        Voters::new(self.shared.me, &self.shared.raft.status().borrow(), &heard)
+        let heard = self.shared.node.peers_heard.lock().clone();
+        Voters::new(self.shared.node.me, &self.shared.node.raft.status().borrow(), &heard)
     }
 
     fn leader(&self) -> Option<NodeId> {
-        self.shared.raft.status().borrow().leader
+        self.shared.node.raft.status().borrow().leader
     }
 
     /// Fails unless a quorum confirms that this node leads. Returns the confirmed state.
@@ -91,7 +91,7 @@ impl NodeBackend {
 
     /// Returns the log index that a linearizable read must wait for.
     async fn read_index(&self) -> Result<LogIndex, ApiError> {
-        let leader = match self.shared.raft.read_index().await {
+        let leader = match self.shared.node.raft.read_index().await {
             Ok(index) => return Ok(index),
             Err(ReadError::NotLeader { leader }) => leader,
             Err(ReadError::NoQuorum) => return Err(self.no_quorum()),
@@ -99,9 +99,9 @@ impl NodeBackend {
                 return Err(ApiError::new(ErrorReason::Unavailable, why.to_string()));
             }
         };
-        let reachable = leader.filter(|leader| self.shared.reachable_nodes().contains(leader));
+        let reachable = leader.filter(|leader| self.shared.node.reachable_nodes().contains(leader));
         let Some(leader) = reachable else { return Err(self.not_leader(None)) };
-        self.shared.peers.read_index(leader, READ_INDEX_TIMEOUT).await.map_err(|_| self.not_leader(None))
+        self.shared.node.peers.read_index(leader, READ_INDEX_TIMEOUT).await.map_err(|_| self.not_leader(None))
     }
 
     async fn operate(
@@ -124,15 +124,15 @@ impl NodeBackend {
             let check = move |controller: &twinsite_controller::Controller| {
                 controller.dry_run(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state, &request)
             };
-            let checked = self.shared.controller_task.inspect(check).await;
+            let checked = self.shared.node.controller_task.inspect(check).await;
             let checked = checked.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
             return checked
                 .map(|()| OperatorAnswer::Unchanged { revision })
                 .map_err(|refusal| self.refused(&refusal));
         }
         // An isolated leader cannot commit, so limit the caller's wait.
-        let timeout = 2 * timing(&self.shared.raft).lease + Duration::from_secs(1);
-        match tokio::time::timeout(timeout, self.shared.controller_task.operator(request)).await {
+        let timeout = 2 * timing(&self.shared.node.raft).lease + Duration::from_secs(1);
+        match tokio::time::timeout(timeout, self.shared.node.controller_task.operator(request)).await {
             Err(_) => {
                 Err(ApiError::new(ErrorReason::OutcomeUnknown, OperatorRefusal::OutcomeUnknown.to_string()))
             }
@@ -144,41 +144,41 @@ impl NodeBackend {
 
     fn refused(&self, refusal: &OperatorRefusal) -> ApiError {
         if *refusal == OperatorRefusal::NotLeader {
-            return self.not_leader(self.leader().filter(|leader| *leader != self.shared.me));
+            return self.not_leader(self.leader().filter(|leader| *leader != self.shared.node.me));
         }
         convert::refusal(refusal)
     }
 
     pub(super) async fn reports(&self) -> Vec<NodeReport> {
-        let state = self.shared.raft.state();
+        let state = self.shared.node.raft.state();
         let look = move |controller: &twinsite_controller::Controller| {
             controller.reports(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state)
         };
-        self.shared.controller_task.inspect(look).await.unwrap_or_default()
+        self.shared.node.controller_task.inspect(look).await.unwrap_or_default()
     }
 
     pub(super) async fn heard(&self) -> Option<std::collections::BTreeSet<NodeId>> {
-        let state = self.shared.raft.state();
+        let state = self.shared.node.raft.state();
         let look = move |controller: &twinsite_controller::Controller| {
             controller.live_nodes(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state)
         };
-        self.shared.controller_task.inspect(look).await.ok().flatten()
+        self.shared.node.controller_task.inspect(look).await.ok().flatten()
     }
 }
 
 #[tonic::async_trait]
 impl ApiBackend for NodeBackend {
     fn me(&self) -> (NodeId, NodeName) {
-        (self.shared.me, self.shared.name.clone())
+        (self.shared.node.me, self.shared.name.clone())
     }
 
     fn local_state(&self) -> Arc<State> {
-        self.shared.raft.state()
+        self.shared.node.raft.state()
     }
 
     fn require_leader(&self) -> Result<(), ApiError> {
         let (leads, leader) = {
-            let status = self.shared.raft.status();
+            let status = self.shared.node.raft.status();
             let status = status.borrow();
             (status.is_leader, status.leader)
         };
@@ -189,7 +189,7 @@ impl ApiBackend for NodeBackend {
 
     fn forwarding(&self) -> Option<ClientOptions> {
         // An older leader would take the forwarding node for the caller.
-        (self.shared.raft.state().format >= Format::API).then(|| self.access.options(Vec::new()))
+        (self.shared.node.raft.state().format >= Format::API).then(|| self.access.options(Vec::new()))
     }
 
     fn no_quorum(&self) -> ApiError {
@@ -198,18 +198,19 @@ impl ApiBackend for NodeBackend {
 
     async fn linearizable(&self) -> Result<Arc<State>, ApiError> {
         let index = self.read_index().await?;
-        let caught_up = self.shared.raft.wait_applied(index, APPLY_MAX).await;
+        let caught_up = self.shared.node.raft.wait_applied(index, APPLY_MAX).await;
         caught_up.map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()))?;
         // The first leader after `init`, `restore` or `recover` commits the specification and the generation in a moment.
         let is_complete =
-            |state: &State| state.spec.is_some() && state.generation >= self.shared.raft.generation();
-        if !is_complete(&self.shared.raft.state()) {
-            let (_, mut changes) = self.shared.raft.subscribe();
-            let complete =
-                async { while !is_complete(&self.shared.raft.state()) && changes.next().await.is_ok() {} };
+            |state: &State| state.spec.is_some() && state.generation >= self.shared.node.raft.generation();
+        if !is_complete(&self.shared.node.raft.state()) {
+            let (_, mut changes) = self.shared.node.raft.subscribe();
+            let complete = async {
+                while !is_complete(&self.shared.node.raft.state()) && changes.next().await.is_ok() {}
+            };
             tokio::time::timeout(APPLY_MAX, complete).await.ok();
         }
-        Ok(self.shared.raft.state())
+        Ok(self.shared.node.raft.state())
     }
 
     async fn health(&self) -> v1::ClusterHealth {
@@ -217,19 +218,21 @@ impl ApiBackend for NodeBackend {
     }
 
     async fn refresh_upstreams(&self, upstreams: &mut [v1::UpstreamState]) {
-        let state = self.shared.raft.state();
+        let state = self.shared.node.raft.state();
         let look = move |controller: &twinsite_controller::Controller| {
             let (now, wall) = (TokioRuntime::boot_now(), TokioRuntime::wall_now());
             (controller.upstream_evidence(now, wall, &state), controller.reports(now, wall, &state))
         };
-        let (evidence, reports) = self.shared.controller_task.inspect(look).await.unwrap_or_default();
+        let (evidence, reports) = self.shared.node.controller_task.inspect(look).await.unwrap_or_default();
         reported::refresh_upstreams(upstreams, evidence, &reports);
     }
 
     fn quorum(&self) -> (bool, Option<Duration>) {
-        let timing = timing(&self.shared.raft);
-        let (known, age) =
-            (self.shared.quorum.is_known::<TokioRuntime>(&timing), self.shared.quorum.age::<TokioRuntime>());
+        let timing = timing(&self.shared.node.raft);
+        let (known, age) = (
+            self.shared.node.quorum.is_known::<TokioRuntime>(&timing),
+            self.shared.node.quorum.age::<TokioRuntime>(),
+        );
         // On a busy machine voters may answer late, while the leader goes on confirming its quorum.
         let fresh = (2 * report_interval(&timing)).max(QUORUM_FRESH_MIN);
         let is_fresh = age.is_some_and(|age| age < fresh);
@@ -242,12 +245,12 @@ impl ApiBackend for NodeBackend {
         consistency: v1::Consistency,
     ) -> Result<v1::Explanation, ApiError> {
         let is_local = consistency == v1::Consistency::Local;
-        let state = if is_local { self.shared.raft.state() } else { self.confirm_leadership().await? };
+        let state = if is_local { self.shared.node.raft.state() } else { self.confirm_leadership().await? };
         let (looked_at, wanted) = (Arc::clone(&state), ip.clone());
         let look = move |controller: &twinsite_controller::Controller| {
             controller.explain(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &looked_at, &wanted)
         };
-        let explained = self.shared.controller_task.inspect(look).await;
+        let explained = self.shared.node.controller_task.inspect(look).await;
         let explained = explained.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
         let unknown =
             || ApiError::new(ErrorReason::UnknownFloatingIp, format!("there is no floating IP `{ip}`"));
@@ -274,7 +277,7 @@ impl ApiBackend for NodeBackend {
             let look = move |controller: &twinsite_controller::Controller| {
                 controller.plan(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &looked_at, &request)
             };
-            let planned = self.shared.controller_task.inspect(look).await;
+            let planned = self.shared.node.controller_task.inspect(look).await;
             let planned = planned.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
             let plan = planned.map_err(|refusal| self.refused(&refusal))?;
             let plan = Some(convert::plan(&state, &plan));
@@ -375,15 +378,18 @@ impl ApiBackend for NodeBackend {
 
     async fn transfer_leadership(&self, caller: &str, node: NodeId, dry_run: bool) -> Result<(), ApiError> {
         self.confirm_leadership().await?;
-        if !self.shared.raft.status().borrow().voters().any(|voter| voter == node) {
+        if !self.shared.node.raft.status().borrow().voters().any(|voter| voter == node) {
             return Err(ApiError::new(ErrorReason::UnknownNode, TransferError::NotVoter(node).to_string()));
         }
-        if dry_run || node == self.shared.me {
+        if dry_run || node == self.shared.node.me {
             return Ok(());
         }
         tracing::info!(%node, by = caller, "transferring leadership");
-        let transfer =
-            twinsite_cluster_tasks::transfer_leadership_to(&self.shared.raft, &self.shared.peers, node);
+        let transfer = twinsite_cluster_tasks::transfer_leadership_to(
+            &self.shared.node.raft,
+            &self.shared.node.peers,
+            node,
+        );
         transfer.await.map_err(|error| match error {
             TransferError::NotLeader { leader } => self.not_leader(leader),
             TransferError::NotVoter(_) => ApiError::new(ErrorReason::UnknownNode, error.to_string()),
@@ -422,7 +428,7 @@ impl ApiBackend for NodeBackend {
         to: UpstreamName,
         dry_run: bool,
     ) -> Result<UpstreamName, ApiError> {
-        let state = self.shared.raft.state();
+        let state = self.shared.node.raft.state();
         if state.spec.as_ref().and_then(|spec| spec.upstream(&to)).is_none() {
             return Err(ApiError::new(
                 ErrorReason::UnknownUpstream,
@@ -477,7 +483,7 @@ impl ApiBackend for NodeBackend {
     }
 
     fn connections(&self) -> v1::ListConnectionsResponse {
-        let state = self.shared.raft.state();
+        let state = self.shared.node.raft.state();
         let nodes =
             self.shared.sessions.connections().into_iter().map(|(node, counts)| v1::NodeConnections {
                 node: node.0,

@@ -3,39 +3,39 @@
 use super::address::connections;
 use super::address::guardian_handle::GuardianTimeouts;
 use super::address::host_network::NetworkReconciler;
-use super::address::paths::PathMonitor;
+use super::address::paths::{KernelNetwork, KernelProbeSender};
 use super::address::preflight::Preflight;
 use super::address::providers::ProviderCallRunners;
-use super::founding;
+use super::address::relay::HostRelay;
 use super::monitor::health_votes::VoteSource;
-use super::monitor::notifications;
 use super::monitor::observe::ObservationSources;
 use super::monitor::readiness::ReadinessMonitor;
+use super::monitor::{notifications, traffic_faults};
 use super::reconcile::NodeComponents;
 use super::reload::{self, ReloadOrder};
 use super::servers::{self, NodeListeners};
 use super::shared::NodeShared;
-use super::shutdown::{ShutdownCause, shut_down};
-use super::traffic::announcing::{AnnouncementHandle, ExternalProbeReceiver};
+use super::task_set::TaskSet;
+use super::traffic::announcing::AnnouncementHandle;
 use super::traffic::media::{MediaForwarder, RoomReconnector};
-use super::traffic::redis::{HostRedisStatus, LocalRedisDriver, serve_endpoint};
+use super::traffic::redis::{LocalRedisDriver, serve_endpoint};
 use super::traffic::restarting::InstanceRestarter;
+use super::traffic::{acme, dynamic_upstreams, file_roots, passive, ticket_keys};
+use super::{exclusions, founding, known_spec};
 use crate::error::NodeError;
 use crate::incident::{IncidentSender, LocalIncarnation};
-use futures_util::FutureExt;
-use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::task::JoinSet;
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use twinsite_announce::Announcer;
 use twinsite_api::WatchHub;
 use twinsite_cluster_tasks::{
-    BootstrapInput, PermitIssuer, RecoveryNote, StateReconciler, TaskInputs, urgent_runtime,
+    BootstrapInput, ExternalProber, PathMonitor, PermitIssuer, ProbeSender, RecoveryNote, ReportBuilder,
+    SHUTDOWN_DRAIN_MAX, ShutdownCause, StateReconciler, TaskInputs, shut_down, urgent_runtime,
 };
 use twinsite_consensus::{RaftStopReason, TokioRuntime};
-use twinsite_health::{AnnouncementPoller, ExternalProber, MediaProbes};
+use twinsite_health::MediaProbes;
 use twinsite_node_config::config::HostConfig;
 use twinsite_node_config::service_manager;
 
@@ -44,259 +44,290 @@ pub(super) const GUARDIAN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of changes that the public API keeps, so that a watch can resume.
 const CHANGES_KEPT: usize = 4_096;
 /// Timeout for a graceful shutdown.
-const END_TIMEOUT: Duration = Duration::from_secs(20).saturating_add(super::shutdown::DRAIN_MAX);
+const END_TIMEOUT: Duration = Duration::from_secs(20).saturating_add(SHUTDOWN_DRAIN_MAX);
 /// Shutdown timeout after a vital task has failed. The guardian then reports the held addresses more reliably.
 const BROKEN_END_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why a node stops: after a signal, for a reload, or for a failure.
+type StopReason = Result<Option<ReloadOrder>, NodeError>;
 
 /// Runs all tasks until a signal or a reload arrives, the guardian is lost, or the consensus stops.
 pub(super) async fn run_until_stopped(
     loaded: HostConfig,
     recovery: Option<RecoveryNote>,
-    shared: Arc<NodeShared>,
+    shared: &Arc<NodeShared>,
     listeners: NodeListeners,
-    ended: CancellationToken,
-    stop: CancellationToken,
-) -> Result<Option<ReloadOrder>, NodeError> {
-    let data = loaded.node.data.clone();
-    let dial = loaded.node.dial.clone();
-    let outside = Arc::new(ExternalProber::start(dial.clone()));
-    let instances: Vec<_> = loaded
-        .node
-        .instances
-        .iter()
-        .map(|instance| (instance.upstream.clone(), instance.announced_file.clone()))
-        .collect();
-    let names = instances.iter().map(|(name, _)| name.clone()).collect();
-    let timing = loaded.spec.timing();
-    let read_every = (timing.lease / 2).clamp(Duration::from_millis(100), Duration::from_secs(1));
-    let read_back = Arc::new(AnnouncementPoller::start(dial.clone(), read_every));
-    let announced = AnnouncementHandle::new(read_back, names);
-    let media = MediaForwarder::new(&loaded.me, MediaProbes::start(dial.clone()));
-    let announced_token = Arc::new(Mutex::default());
-    let hub = WatchHub::new(shared.raft.state(), CHANGES_KEPT);
-    let draining = Arc::new(AtomicBool::new(false));
-    let peers_heard = Arc::clone(&shared.peers_heard);
-    let (preflight, obstacles) = Preflight::new(Arc::clone(&shared), loaded.node.clone());
+    ended: &CancellationToken,
+) -> StopReason {
+    let (node, data) = (&shared.node, loaded.node.data.clone());
+    let mut assembly = Assembly::new(loaded, Arc::clone(shared));
+    let mut reconciler = assembly.start_reconciler();
+    let readiness = assembly.start_observers(recovery);
+    assembly.start_upkeep();
+    assembly.start_proxy_tasks();
+    let unguarded = assembly.keep_guardian();
+    let Assembly { loaded, tasks, hub, announced, .. } = &mut assembly;
+    servers::start(tasks, listeners, loaded, shared, hub.clone(), announced.endpoint.clone())?;
 
-    let (path_monitor, paths) = PathMonitor::new(Arc::clone(&shared), loaded.node.clone());
-    let traffic = path_monitor.last_traffic();
-
-    let mut tasks = JoinSet::new();
-    let supervisor = shared.supervisor.clone();
-    let incarnation = LocalIncarnation { node: shared.me, incarnation: shared.incarnation };
-    let (incidents, reports) = IncidentSender::new(&data, incarnation, shared.raft.state());
-    // Not supervised, because a failed report must not stop the node.
-    tasks.spawn(reports.run(outside.answers(), shared.controller_task.notices(), stop.clone()).boxed());
-    let follow_stop = CancellationToken::new();
-    let here = NodeComponents {
-        shared: Arc::clone(&shared),
-        config: loaded.node.clone(),
-        outside: Arc::clone(&outside),
-        announced: announced.clone(),
-        media: media.clone(),
-        rejoining: RoomReconnector::default(),
-        hub: hub.clone(),
-        incidents,
-        providers: ProviderCallRunners::new(shared.provider_clients.clone()),
-        stop: stop.clone(),
-    };
-    let follower = StateReconciler::new(shared.context(), shared.quorum.clone(), here);
-    let mut following =
-        tokio::spawn(supervisor.transient("the state reconciler", follower.run(follow_stop.clone())));
-    tasks.spawn(
-        super::known_spec::keep_stored(loaded.node.clone(), shared.raft.clone(), shared.quorum.clone())
-            .boxed(),
-    );
-    tasks.spawn(super::exclusions::keep_stored(data.clone(), shared.raft.membership_check().clone()).boxed());
-    let redis = start_redis(&loaded, &shared, &mut tasks, &stop);
-    tasks.spawn(
-        supervisor.permanent("the task that writes the rules for media", media.clone().run(stop.clone())),
-    );
-    if let Some(host) = shared.relay.clone().filter(|_| loaded.me.kind.may_own()) {
-        tasks.spawn(stop.clone().run_until_cancelled_owned(host.read_ice_checks()).map(drop).boxed());
-    }
-    let network = NetworkReconciler::new(loaded.node.clone()).run(Arc::clone(&shared), stop.clone());
-    tasks.spawn(supervisor.permanent("the reconciler of this host's rules and routes", network));
-    let restarting = InstanceRestarter::new(
-        shared.me,
-        shared.raft.clone(),
-        shared.sessions.clone(),
-        announced.endpoint.clone(),
-        dial,
-        &loaded.node.instances,
-    );
-    tasks.spawn(
-        supervisor.permanent("the task for the restart of meeting instances", restarting.run(stop.clone())),
-    );
-    notifications::start(&loaded.node.notify, &shared, &mut tasks, &stop);
-    let observations = ObservationSources {
-        me: shared.me,
-        incarnation: shared.incarnation,
-        upstreams: VoteSource::new(shared.me, shared.probes.opinions()),
-        outside: outside.answers(),
-        traffic,
-        prober: Arc::clone(&outside),
-        announced: announced.view(),
-        media: media.answers(),
-        announced_token: Arc::clone(&announced_token),
-        ip_driver: shared.ip_driver.clone(),
-        provider_statuses: shared.provider_statuses.clone(),
-        sessions: shared.sessions.clone(),
-        proxy: shared.proxy.clone(),
-        relay: shared.relay.clone(),
-        obstacles: obstacles.clone(),
-        paths: paths.clone(),
-        faults: shared.faults.clone(),
-        peers_heard: Arc::clone(&peers_heard),
-        draining: Arc::clone(&draining),
-        redis,
-        changed: Arc::clone(&shared.report_soon),
-        credentials: shared.credentials.clone(),
-    };
-    let inputs = TaskInputs {
-        name: shared.name.clone(),
-        bootstrap_input: BootstrapInput { spec: loaded.spec.clone(), recovery },
-        quorum: shared.quorum.clone(),
-        provider_statuses: shared.provider_statuses.clone(),
-        peers_heard,
-        instances: announced.files(Announcer::new(instances)),
-        external_probes: ExternalProbeReceiver(outside.answers()),
-        announced_token,
-        announce_again: Arc::clone(&announced.again),
-        observations,
-    };
-    for task in shared.context().tasks(inputs, &stop) {
-        tasks.spawn(task);
-    }
-    // Not supervised, because its failure only loses its findings.
-    tasks.spawn(preflight.run(stop.clone()).boxed());
-    // Supervised, because a stale finding could move an address.
-    tasks.spawn(supervisor.permanent("the monitor of the paths", path_monitor.run(stop.clone())));
-    let rotating = super::traffic::ticket_keys::rotate(Arc::clone(&shared), stop.clone());
-    tasks.spawn(supervisor.permanent("the rotation of session ticket keys", rotating));
-    let conflicts = founding::report_conflicts(Arc::clone(&shared), stop.clone());
-    tasks.spawn(supervisor.permanent("the report of other histories", conflicts));
-    super::traffic::acme::start(&shared, &mut tasks, &stop);
-    if let Some(proxy) = shared.proxy.clone() {
-        let resolving = super::traffic::dynamic_upstreams::run(Arc::clone(&shared), stop.clone());
-        tasks.spawn(supervisor.permanent("the resolver of dynamic upstreams", resolving));
-        let spreading = connections::replicator(&shared, proxy).run::<TokioRuntime>(stop.clone());
-        tasks.spawn(supervisor.permanent("the replication of connections", spreading));
-    }
-    if let Some(proxy) = shared.proxy.clone() {
-        let reviewing = super::monitor::traffic_faults::run(Arc::clone(&shared), proxy.clone(), stop.clone());
-        tasks.spawn(supervisor.permanent("the review of real traffic", reviewing));
-        tasks.spawn(shared.traffic_history.clone().record(proxy.clone()).boxed());
-        let checking = super::traffic::file_roots::run(Arc::clone(&shared), stop.clone());
-        tasks.spawn(supervisor.permanent("the check of file roots", checking));
-        let passive = super::traffic::passive::run(
-            proxy,
-            Arc::clone(&shared.probes),
-            shared.sessions.clone(),
-            stop.clone(),
-        );
-        tasks.spawn(supervisor.permanent("the passive health check", passive));
-    }
-    if let Some(host) = shared.relay.clone() {
-        tasks.spawn(host.enforce_limit(Arc::clone(&shared)).boxed());
-    }
-
-    let (unguarded, ending) = (CancellationToken::new(), CancellationToken::new());
-    if let Some(guard) = shared.guard.clone() {
-        // Without a guardian the node holds no address and extends no lease. It gives up its leases before
-        // they expire, and can then wait longer.
-        let timeouts = GuardianTimeouts { fit: timing.lease / 2, alive: GUARDIAN_TIMEOUT };
-        let (unfit, soon, ending) = (Arc::clone(&draining), Arc::clone(&shared.report_soon), ending.clone());
-        let missing = move |missing| {
-            if !ending.is_cancelled() {
-                unfit.store(missing, Ordering::Relaxed);
-                soon.notify_one();
-            }
-        };
-        let keeping = guard.maintain(data.clone(), shared.incarnation, timeouts, missing, unguarded.clone());
-        tasks.spawn_on(supervisor.transient("the connection to the guardian", keeping), &urgent_runtime());
-    }
-    let readiness = shared.readiness.clone();
-    servers::start(&mut tasks, listeners, &loaded, &shared, hub, &readiness, announced.endpoint, &stop)?;
-    shared.raft.set_ready();
+    node.raft.set_ready();
     if loaded.node.bootstrap {
-        founding::wait_for_founding(&loaded, &shared.raft).await?;
+        founding::wait_for_founding(loaded, &node.raft).await?;
     }
-    readiness.set(true);
-    let about = format!("node {} of cluster {}", loaded.me.name, loaded.spec.cluster);
-    service_manager::ready(&about);
-    let (of_node, ready) = (Arc::clone(&shared), readiness.clone());
-    let watcher = ReadinessMonitor { shared: of_node, readiness: ready, loaded, obstacles, paths, about };
-    tasks.spawn(watcher.run(stop.clone()).boxed());
+    shared.readiness.set(true);
+    service_manager::ready(&readiness.about);
+    tasks.optional("the check of readiness", readiness.run());
     let failed =
         |source| NodeError::System { what: "listen on the control socket in the data directory", source };
-    let mut reloads = reload::serve(&data, Arc::clone(&shared)).map_err(failed)?;
+    let mut reloads = reload::serve(&data, Arc::clone(shared)).map_err(failed)?;
     tracing::info!("ready");
 
-    let mut why = tokio::select! {
+    let why = tokio::select! {
         () = ended.cancelled() => Ok(None),
         Some(order) = reloads.recv() => Ok(Some(order)),
         () = unguarded.cancelled() => Err(NodeError::NoGuardian),
-        reason = shared.raft.stopped() => Err(NodeError::Stopped(reason)),
-        task = supervisor.failed() => Err(NodeError::Task(task)),
-        _ = &mut following => Err(NodeError::Stopped(RaftStopReason::Internal("the state reconciler ended".to_owned()))),
+        reason = node.raft.stopped() => Err(NodeError::Stopped(reason)),
+        task = node.supervisor.failed() => Err(NodeError::Task(task)),
+        _ = &mut reconciler => Err(NodeError::Stopped(RaftStopReason::Internal("the state reconciler ended".to_owned()))),
     };
-    ending.cancel();
-    draining.store(true, Ordering::Relaxed);
-    shared.report_soon.notify_one();
-    readiness.set(false);
-    let cause = match &why {
-        Ok(Some(_)) => ShutdownCause::Reload,
-        Ok(None) => ShutdownCause::Signal,
-        Err(_) => ShutdownCause::Failure,
-    };
-    if cause != ShutdownCause::Reload {
-        service_manager::stopping();
-    }
-    let end = shut_down(&shared, cause, follow_stop, following);
-    let timeout = if matches!(why, Err(NodeError::Task(_))) { BROKEN_END_TIMEOUT } else { END_TIMEOUT };
-    if tokio::time::timeout(timeout, end).await.is_err() {
-        tracing::warn!("node shutdown took too long; the guardian reports the held addresses");
-        // Only the exit of this process releases them, so it must not stay for its connections.
-        why = why.and_then(|order| {
-            order.map_or(Ok(None), |_| Err(NodeError::Reload("the node did not stop in time".to_owned())))
-        });
-    }
-    stop.cancel();
-    // The media of a routed address keeps arriving while the successor starts.
-    if cause != ShutdownCause::Reload {
-        media.end().await;
-    }
-    why
+    assembly.stop(why, reconciler).await
 }
 
-/// Starts the tasks for the local Redis server and this host's Redis endpoint.
-fn start_redis(
-    loaded: &HostConfig,
-    shared: &NodeShared,
-    tasks: &mut JoinSet<()>,
-    stop: &CancellationToken,
-) -> (Option<PermitIssuer>, HostRedisStatus) {
-    let context = shared.context();
-    if loaded.me.kind.serves() {
-        let control = LocalRedisDriver::new(loaded.node.clone(), shared.redis.clone());
-        tasks.spawn(context.redis_task(control, shared.redis.beside.clone(), stop));
+/// The parts that several tasks use.
+struct Assembly {
+    loaded: HostConfig,
+    shared: Arc<NodeShared>,
+    tasks: TaskSet,
+    sender: Arc<dyn ProbeSender>,
+    outside: Arc<ExternalProber>,
+    announced: AnnouncementHandle,
+    media: MediaForwarder,
+    hub: WatchHub,
+    /// Cancelled when the shutdown begins.
+    ending: CancellationToken,
+    /// Cancelled when the addresses must be released.
+    releasing: CancellationToken,
+}
+
+impl Assembly {
+    fn new(loaded: HostConfig, shared: Arc<NodeShared>) -> Self {
+        let sender: Arc<dyn ProbeSender> = Arc::new(KernelProbeSender::new(loaded.node.dial.clone()));
+        Self {
+            tasks: TaskSet::new(shared.node.supervisor.clone(), shared.node.stop.clone()),
+            outside: Arc::new(ExternalProber::new(Arc::clone(&sender))),
+            sender,
+            announced: AnnouncementHandle::start(&loaded),
+            media: MediaForwarder::new(&loaded.me, MediaProbes::start(loaded.node.dial.clone())),
+            hub: WatchHub::new(shared.node.raft.state(), CHANGES_KEPT),
+            ending: CancellationToken::new(),
+            releasing: CancellationToken::new(),
+            loaded,
+            shared,
+        }
     }
-    if loaded.node.redis.is_none() {
-        return (None, shared.redis.clone());
+
+    fn start_reconciler(&mut self) -> JoinHandle<()> {
+        let Self { loaded, shared, tasks, outside, .. } = self;
+        let node = &shared.node;
+        let incarnation = LocalIncarnation { node: node.me, incarnation: node.incarnation };
+        let (incidents, reports) = IncidentSender::new(&loaded.node.data, incarnation, node.raft.state());
+        let writing = reports.run(outside.answers(), node.controller_task.notices(), node.stop.clone());
+        tasks.optional("the writer of incident reports", writing);
+        let components = NodeComponents {
+            shared: Arc::clone(shared),
+            config: loaded.node.clone(),
+            announced: self.announced.clone(),
+            media: self.media.clone(),
+            rejoining: RoomReconnector::default(),
+            hub: self.hub.clone(),
+            incidents,
+            providers: ProviderCallRunners::new(shared.provider_clients.clone()),
+        };
+        let traffic = shared.relay.as_ref().map(HostRelay::traffic);
+        let reconciler = StateReconciler::new(
+            Arc::clone(node),
+            components,
+            shared.sessions.clone(),
+            Arc::clone(outside),
+            traffic,
+        );
+        tokio::spawn(
+            node.supervisor.transient("the state reconciler", reconciler.run(self.releasing.clone())),
+        )
     }
-    let (permits, renewals) = context.permit_task(stop);
-    tasks.spawn(renewals);
-    let (data, guided, stop) = (loaded.node.data.clone(), permits.clone(), stop.clone());
-    let here = shared.redis.clone();
-    tasks.spawn(
-        async move {
-            // Without this link the endpoint stops automatically, and the node keeps running.
-            if let Err(error) = serve_endpoint(&data, guided, here, stop).await {
+
+    /// Starts the probes, the reports and the announcements. Returns the monitor that reads their findings.
+    fn start_observers(&mut self, recovery: Option<RecoveryNote>) -> ReadinessMonitor {
+        let permits = self.start_redis();
+        let Self { loaded, shared, tasks, outside, .. } = self;
+        let (preflight, obstacles) = Preflight::new(Arc::clone(shared), loaded.node.clone());
+        tasks.optional("the preflight checks", preflight.run());
+        let network = KernelNetwork::new(Arc::clone(shared), loaded.node.clone());
+        let sources = ObservationSources {
+            shared: Arc::clone(shared),
+            upstreams: VoteSource::new(shared.node.me, shared.probes.opinions()),
+            traffic: network.last_traffic(),
+            announced: self.announced.view(),
+            media: self.media.answers(),
+            obstacles: obstacles.clone(),
+            permits,
+        };
+        let paths = PathMonitor::new(Arc::clone(&shared.node), network, Arc::clone(&self.sender));
+        let findings = paths.findings();
+        let files = loaded
+            .node
+            .instances
+            .iter()
+            .map(|instance| (instance.upstream.clone(), instance.announced_file.clone()));
+        let (node, sessions) = (Arc::clone(&shared.node), shared.sessions.clone());
+        let inputs = TaskInputs {
+            name: shared.name.clone(),
+            bootstrap_input: BootstrapInput { spec: loaded.spec.clone(), recovery },
+            instances: self.announced.files(Announcer::new(files.collect::<Vec<_>>())),
+            external_probes: outside.answers(),
+            paths,
+            observations: ReportBuilder::new(node, sources, sessions, Arc::clone(outside), findings.clone()),
+        };
+        for task in shared.node.tasks(inputs) {
+            tasks.running.spawn(task);
+        }
+        let about = format!("node {} of cluster {}", loaded.me.name, loaded.spec.cluster);
+        ReadinessMonitor {
+            shared: Arc::clone(shared),
+            loaded: loaded.clone(),
+            obstacles,
+            paths: findings,
+            about,
+        }
+    }
+
+    /// Starts the tasks for the local Redis server and this host's Redis endpoint.
+    fn start_redis(&mut self) -> Option<PermitIssuer> {
+        let Self { loaded, shared, tasks, .. } = self;
+        if loaded.me.kind.serves() {
+            let control = LocalRedisDriver::new(loaded.node.clone(), shared.redis.clone());
+            tasks.running.spawn(shared.node.redis_task(control, shared.redis.beside.clone()));
+        }
+        loaded.node.redis.as_ref()?;
+        let (permits, renewals) = shared.node.permit_task();
+        tasks.running.spawn(renewals);
+        let (data, issuer, shared) = (loaded.node.data.clone(), permits.clone(), Arc::clone(shared));
+        // Without this link the endpoint stops automatically.
+        tasks.optional("the link to the Redis endpoint", async move {
+            if let Err(error) =
+                serve_endpoint(&data, issuer, shared.redis.clone(), shared.node.stop.clone()).await
+            {
                 tracing::error!(%error, "Redis endpoint socket could not be opened");
             }
+        });
+        Some(permits)
+    }
+
+    /// Starts the tasks that keep this host's files and rules, and the cluster's secrets, up to date.
+    fn start_upkeep(&mut self) {
+        let Self { loaded, shared, tasks, .. } = self;
+        let (node, config) = (&shared.node, &loaded.node);
+        let storing = known_spec::keep_stored(config.clone(), node.raft.clone(), node.quorum.clone());
+        tasks.optional("the copy of the specification", storing);
+        let storing = exclusions::keep_stored(config.data.clone(), node.raft.membership_check().clone());
+        tasks.optional("the copy of the exclusions", storing);
+        tasks.vital("the rules for media", self.media.clone().run());
+        tasks.vital(
+            "the rules and routes of this host",
+            NetworkReconciler::new(config.clone()).run(Arc::clone(shared)),
+        );
+        let (sessions, endpoint) = (shared.sessions.clone(), self.announced.endpoint.clone());
+        let restarter = InstanceRestarter::new(
+            node.me,
+            node.raft.clone(),
+            sessions,
+            endpoint,
+            config.dial.clone(),
+            &config.instances,
+        );
+        tasks.vital("the restart of meeting instances", restarter.run(node.stop.clone()));
+        tasks.vital("the rotation of session ticket keys", ticket_keys::rotate(Arc::clone(shared)));
+        tasks.vital("the report of other histories", founding::report_conflicts(Arc::clone(shared)));
+        notifications::start(&config.notify, shared, tasks);
+        acme::start(shared, tasks);
+    }
+
+    fn start_proxy_tasks(&mut self) {
+        let Self { loaded, shared, tasks, .. } = self;
+        let Some(host) = &shared.relay else { return };
+        let (proxy, stop) = (&host.proxy, &shared.node.stop);
+        tasks.vital("the resolver of dynamic upstreams", dynamic_upstreams::run(Arc::clone(shared)));
+        let replicator = connections::replicator(shared, proxy.clone());
+        tasks.vital("the replication of connections", replicator.run::<TokioRuntime>(stop.clone()));
+        tasks.vital("the review of real traffic", traffic_faults::run(Arc::clone(shared), proxy.clone()));
+        tasks.optional("the history of traffic", shared.traffic_history.clone().record(proxy.clone()));
+        tasks.vital("the check of file roots", file_roots::run(Arc::clone(shared)));
+        let checking = passive::run(proxy.clone(), Arc::clone(&shared.probes), shared.sessions.clone());
+        tasks.vital("the passive health check", checking);
+        tasks.optional("the relay's time limit", host.clone().enforce_limit(Arc::clone(shared)));
+        if loaded.me.kind.may_own() {
+            tasks.optional("the relay's reader of connectivity checks", host.clone().read_ice_checks());
         }
-        .boxed(),
-    );
-    (Some(permits), shared.redis.clone())
+    }
+
+    /// Keeps the connection to the guardian. Returns a token that is cancelled if the guardian does not return.
+    fn keep_guardian(&mut self) -> CancellationToken {
+        let (node, unguarded) = (&self.shared.node, CancellationToken::new());
+        let Some(guard) = self.shared.guard.clone() else { return unguarded };
+        // Without a guardian the node holds no address and extends no lease. It gives up its leases before
+        // they expire, and can then wait longer.
+        let timeouts = GuardianTimeouts { fit: self.loaded.spec.timing().lease / 2, alive: GUARDIAN_TIMEOUT };
+        let (context, ending) = (Arc::clone(node), self.ending.clone());
+        let missing = move |is_missing| {
+            if !ending.is_cancelled() {
+                context.set_draining(is_missing);
+            }
+        };
+        let keeping = guard.maintain(
+            self.loaded.node.data.clone(),
+            node.incarnation,
+            timeouts,
+            missing,
+            unguarded.clone(),
+        );
+        self.tasks.running.spawn_on(
+            node.supervisor.transient("the connection to the guardian", keeping),
+            &urgent_runtime(),
+        );
+        unguarded
+    }
+
+    async fn stop(self, mut why: StopReason, reconciler: JoinHandle<()>) -> StopReason {
+        self.ending.cancel();
+        self.shared.readiness.set(false);
+        let cause = match &why {
+            Ok(Some(_)) => ShutdownCause::Reload,
+            Ok(None) => ShutdownCause::Signal,
+            Err(_) => ShutdownCause::Failure,
+        };
+        if cause != ShutdownCause::Reload {
+            service_manager::stopping();
+        }
+        let release = async {
+            self.releasing.cancel();
+            if !reconciler.is_finished() {
+                drop(reconciler.await);
+            }
+        };
+        let traffic = self.shared.relay.as_ref().map(HostRelay::traffic);
+        let end = shut_down(&self.shared.node, traffic.as_ref(), cause, release);
+        let timeout = if matches!(why, Err(NodeError::Task(_))) { BROKEN_END_TIMEOUT } else { END_TIMEOUT };
+        if tokio::time::timeout(timeout, end).await.is_err() {
+            tracing::warn!("node shutdown took too long; the guardian reports the held addresses");
+            // Only the exit of this process releases them, so it must not stay for its connections.
+            why = why.and_then(|order| {
+                order.map_or(Ok(None), |_| Err(NodeError::Reload("the node did not stop in time".to_owned())))
+            });
+        }
+        self.shared.node.stop.cancel();
+        // The media of a routed address keeps arriving while the successor starts.
+        if cause != ShutdownCause::Reload {
+            self.media.end().await;
+        }
+        why
+    }
 }

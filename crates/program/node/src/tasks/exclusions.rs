@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
+use twinsite_cluster_tasks::record_success;
 use twinsite_membership::MembershipCheck;
 use twinsite_node_config::exclusions_file;
 
@@ -24,7 +25,7 @@ pub(super) const REMOVED: &str = "removed from the cluster: stop this node (`sys
 /// Whether this node was removed, according to its own state or to a peer. Only a peer knows if this node was
 /// down at the time.
 pub(super) fn is_removed(shared: &NodeShared) -> bool {
-    shared.raft.is_retired(shared.me) || shared.peers.is_removed()
+    shared.node.raft.is_retired(shared.node.me) || shared.node.peers.is_removed()
 }
 
 /// Keeps the file equal to the node's exclusions. Never returns.
@@ -41,6 +42,7 @@ pub(super) async fn keep_stored(data: PathBuf, check: MembershipCheck) {
             tracing::warn!(%error, "the exclusions could not be stored");
             sleep(RETRY_PAUSE).await;
         } else {
+            record_success();
             drop(changes.changed().await);
         }
     }

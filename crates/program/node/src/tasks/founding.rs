@@ -6,7 +6,7 @@ use crate::error::NodeError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio_util::sync::CancellationToken;
+use twinsite_cluster_tasks::record_success;
 use twinsite_consensus::{MembershipError, PeerConflict};
 use twinsite_controller::FaultKind;
 use twinsite_model::{ClusterSpec, NodeId};
@@ -26,14 +26,16 @@ pub(super) async fn wait_for_founding(loaded: &HostConfig, raft: &Raft) -> Resul
     Ok(())
 }
 
-/// Reports the members that this node rejects, until cancelled. Only the leader does, so that there is one alarm.
-pub(super) async fn report_conflicts(shared: Arc<NodeShared>, stop: CancellationToken) {
+/// Reports the members that this node rejects,. Never returns. Only the leader does, so that there is one alarm.
+pub(super) async fn report_conflicts(shared: Arc<NodeShared>) {
     let mut looks = tokio::time::interval(LOOK_EVERY);
-    while stop.run_until_cancelled(looks.tick()).await.is_some() {
-        let (state, leads) = (shared.raft.state(), shared.raft.status().borrow().is_leader);
+    loop {
+        record_success();
+        looks.tick().await;
+        let (state, leads) = (shared.node.raft.state(), shared.node.raft.status().borrow().is_leader);
         let spec = state.spec.as_ref().filter(|_| leads);
-        let why = spec.and_then(|spec| describe(spec, &shared.raft.peer_conflicts()));
-        shared.faults.set(FaultKind::History, why);
+        let why = spec.and_then(|spec| describe(spec, &shared.node.raft.peer_conflicts()));
+        shared.node.faults.set(FaultKind::History, why);
     }
 }
 

@@ -1,7 +1,6 @@
 //! Observes this node, for the leader's decisions and for operators.
 
 pub(crate) mod alarm_text;
-pub(crate) mod faults;
 mod gauges;
 pub(crate) mod health_votes;
 mod metric_help;

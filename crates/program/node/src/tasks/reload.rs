@@ -15,6 +15,7 @@ pub(super) use server::{ReloadOrder, serve};
 use crate::error::NodeError;
 use protocol::{ControlStream, Request, Response};
 use std::path::Path;
+use twinsite_cluster_tasks::TaskStatus;
 use twinsite_node_config::config;
 
 /// The result of a reload.
@@ -42,8 +43,16 @@ pub async fn reload(config_file: &Path) -> Result<Reloaded, NodeError> {
     match stream.call(&Request::Reload { program }).await {
         Ok(Response::Reloaded(reloaded)) => Ok(reloaded),
         Ok(Response::Failed(why)) => Err(NodeError::Reload(why)),
-        Ok(Response::Close(_)) | Err(_) => {
+        Ok(Response::Close(_) | Response::Tasks(_)) | Err(_) => {
             Err(NodeError::Reload("the node ended during the reload; see its log".to_owned()))
         }
+    }
+}
+
+/// Returns the table of the tasks of the node with this data directory. It needs no quorum and no certificate.
+pub async fn task_table(data: &Path) -> std::io::Result<Vec<TaskStatus>> {
+    match ControlStream::connect(data).await?.call(&Request::Tasks).await? {
+        Response::Tasks(tasks) => Ok(tasks),
+        other => Err(std::io::Error::other(format!("unexpected response: {other:?}"))),
     }
 }

@@ -4,7 +4,6 @@ use super::address::floating_ip_deps;
 use super::address::provider_clients::ProviderClients;
 use super::address::relay::HostRelay;
 use super::assembly::{GUARDIAN_TIMEOUT, run_until_stopped};
-use super::monitor::faults::Faults;
 use super::monitor::readiness::Readiness;
 use super::monitor::traffic_history::TrafficHistory;
 use super::reload::Predecessor;
@@ -24,10 +23,7 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use twinsite_acme::KeyStore;
 use twinsite_announce::forget_tokens;
-use twinsite_cluster_tasks::{
-    Connections, ControllerHandle, FloatingIpHandles, ProviderStatusMap, QuorumWatch, RecoveryNote,
-    Supervisor,
-};
+use twinsite_cluster_tasks::{Connections, NodeContext, ProviderStatusMap, RecoveryNote};
 use twinsite_consensus::{DiskError, RedbDisk};
 use twinsite_health::UpstreamProbes;
 use twinsite_model::{Generation, Incarnation};
@@ -103,7 +99,6 @@ async fn run_node(
         node = %loaded.me.name, cluster = %loaded.spec.cluster, %incarnation,
         version = env!("CARGO_PKG_VERSION"), "starting"
     );
-    let stop = CancellationToken::new();
     exit_with_stdin(loaded.node.lab.exit_with_stdin);
 
     // Prepare all that a leader needs before the first vote. An elected but unresponsive leader would prevent
@@ -115,7 +110,6 @@ async fn run_node(
     floating_ip_deps::prepare_host(&loaded)?;
     let credentials = LiveCredentials::new(&loaded, credentials);
     let (raft, transport) = urgent::prepare_consensus(&loaded, &credentials, disk).await?;
-    let supervisor = Supervisor::new(stop.clone());
     let peers = crate::peer::PeerClient::new(
         loaded.me.id,
         &loaded.spec,
@@ -123,56 +117,43 @@ async fn run_node(
         loaded.node.dial.clone(),
     );
     peers.identify_with(&raft);
-    renewal::start(&credentials, &peers, transport, &supervisor, &stop);
-    let controller_task =
-        ControllerHandle::start(loaded.me.id, raft.clone(), peers.clone(), &supervisor, stop.clone());
-    let quorum = QuorumWatch::default();
+    let statuses = ProviderStatusMap::new(provider_clients.budgets.clone());
+    let node = NodeContext::start(incarnation, raft.clone(), peers.clone(), statuses);
+    renewal::start(&credentials, &peers, transport, &node.supervisor, &node.stop);
     let store = rooms::store(&loaded, &raft, &peers)?;
     let mut options = SessionsOptions::new(loaded.me.id);
     options.room_ttl = loaded.spec.sessions.room_ttl.0;
     options.store_timeout = loaded.spec.sessions.placement_timeout.0;
     let spread = Arc::new(GrpcPeerGossip::new(peers.clone()));
-    let sessions = Sessions::start(options, store, spread, quorum.view());
-    let peers_heard = Arc::default();
+    let sessions = Sessions::start(options, store, spread, node.quorum.view());
     let rooms = ProxyRooms {
         sessions: sessions.clone(),
         peers: peers.clone(),
-        heard: Arc::clone(&peers_heard),
+        heard: Arc::clone(&node.peers_heard),
         runtime: Handle::current(),
     };
     let proxy = start_proxy(&loaded, incarnation, rooms)?;
+    let start_relay =
+        |proxy| HostRelay::start(&loaded, proxy, credentials.clone(), &node.supervisor, lasting);
     let shared = Arc::new(NodeShared {
-        readiness: Readiness::default(),
-        me: loaded.me.id,
         name: loaded.me.name.clone(),
-        incarnation,
-        raft,
-        controller_task,
-        peers,
         sessions,
         connections: Connections::default(),
-        relay: proxy.clone().map(|proxy| HostRelay::start(&loaded, proxy, credentials.clone(), lasting)),
+        relay: proxy.clone().map(start_relay),
         proxy,
         probes: Arc::new(UpstreamProbes::start(loaded.node.dial.clone(), loaded.me.id.0)),
         guard,
-        ip_driver: FloatingIpHandles::default(),
-        provider_statuses: ProviderStatusMap::new(provider_clients.budgets.clone()),
         provider_clients,
-        closing: CancellationToken::new(),
-        report_soon: Arc::default(),
-        faults: Faults::default(),
         traffic_history: TrafficHistory::default(),
+        readiness: Readiness::default(),
         redis: HostRedisStatus::default(),
-        peers_heard,
         alarm_tracker: super::SharedAlarmTracker::default(),
-        quorum,
-        supervisor,
         credentials,
         keys: loaded.me.kind.serves().then(|| KeyStore::new(&data)),
         published: Arc::default(),
+        node,
     });
-    let order =
-        run_until_stopped(loaded, recovery, Arc::clone(&shared), listeners, ended.clone(), stop).await?;
+    let order = run_until_stopped(loaded, recovery, &shared, listeners, &ended).await?;
     Ok(order.map(|order| Predecessor::succeed(&shared, data, order, lasting, ended).boxed_local()))
 }
 

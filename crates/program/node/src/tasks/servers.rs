@@ -11,12 +11,12 @@ use super::api::callers::{CallerAuthoriser, Port};
 use super::api::health::report_serving_status;
 use super::drills::runner::ClusterAccess;
 use super::monitor::metrics;
-use super::monitor::readiness::Readiness;
 use super::shared::NodeShared;
+use super::task_set::TaskSet;
 use crate::error::NodeError;
 use crate::peer::relay_stream::RELAY_PROTOCOL;
 use crate::peer::{self, PeerServerDeps};
-use futures_util::{FutureExt, TryStreamExt};
+use futures_util::TryStreamExt;
 use incoming::{AdmittedConnection, incoming};
 use metrics_exporter_prometheus::PrometheusHandle;
 use std::future::ready;
@@ -25,14 +25,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tls_acceptor::secured;
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
 use tokio_rustls::server::TlsStream;
-use tokio_util::sync::CancellationToken;
 use tonic::service::{InterceptorLayer, Routes};
 use tonic::transport::Server;
 use twinsite_announce::AnnounceEndpoint;
 use twinsite_api::WatchHub;
-use twinsite_cluster_tasks::{PeerRequestHandler, urgent_runtime};
+use twinsite_cluster_tasks::{record_success, urgent_runtime};
 use twinsite_consensus::grpc::{PeerCheck, listen_with_small_segments, service};
 use twinsite_model::Principal;
 use twinsite_node_config::config::HostConfig;
@@ -83,43 +81,40 @@ async fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener, Nod
     TcpListener::bind(address).await.map_err(|source| NodeError::Bind { key, address, source })
 }
 
-/// Starts the servers, which run until cancelled.
-#[allow(clippy::too_many_arguments)] // all parts of a node are connected here
+/// Starts the servers, which run until the node stops.
 pub(super) fn start(
-    tasks: &mut JoinSet<()>,
+    tasks: &mut TaskSet,
     listeners: NodeListeners,
     loaded: &HostConfig,
     shared: &Arc<NodeShared>,
     hub: WatchHub,
-    readiness: &Readiness,
     announced: AnnounceEndpoint,
-    stop: &CancellationToken,
 ) -> Result<(), NodeError> {
     let cluster = loaded.spec.cluster.clone();
-    let supervisor = &shared.supervisor;
+    let (supervisor, stop) = (&shared.node.supervisor, &shared.node.stop);
     let local = PeerServerDeps {
         cluster: cluster.clone(),
-        request_handler: PeerRequestHandler {
-            me: shared.me,
-            peers: shared.peers.clone(),
-            controller_task: shared.controller_task.clone(),
-            raft: shared.raft.clone(),
-        },
+        request_handler: shared.node.request_handler(),
         sessions: shared.sessions.clone(),
         proxy: shared.proxy.clone(),
         connections: shared.connections.clone(),
         certificates: shared.certificate_deps(),
         alarm_tracker: shared.alarm_tracker.clone(),
         targets: super::monitor::notifications::local_targets(&loaded.node.notify),
-        drills: DrillCoordinator::new(shared.me, shared.controller_task.clone(), shared.raft.clone()),
+        drills: DrillCoordinator::new(
+            shared.node.me,
+            shared.node.controller_task.clone(),
+            shared.node.raft.clone(),
+        ),
     };
-    let callers = CallerAuthoriser::new(cluster.clone(), shared.raft.clone());
+    let callers = CallerAuthoriser::new(cluster.clone(), shared.node.raft.clone());
     let peers = server()
         .concurrency_limit_per_connection(CONCURRENCY_MAX)
         .layer(InterceptorLayer::new(callers.clone().interceptor(Port::Peer)))
-        .add_service(service(shared.raft.inbound(), PeerCheck::Certificate(cluster.clone())))
+        .add_service(service(shared.node.raft.inbound(), PeerCheck::Certificate(cluster.clone())))
         .add_service(peer::serve(local));
-    let accepted = secured(incoming(listeners.peer, "peer"), &shared.credentials, Port::Peer)?;
+    let accepted = secured(incoming(listeners.peer, "peer"), &shared.credentials, Port::Peer)?
+        .inspect_ok(|_| record_success());
     let (relay, carriers) = (shared.relay.clone(), callers.clone());
     let accepted =
         accepted.try_filter_map(move |stream| ready(Ok(unless_relayed(stream, relay.as_ref(), &carriers))));
@@ -129,16 +124,14 @@ pub(super) fn start(
             tracing::error!(%error, "peer server failed");
         }
     });
-    tasks.spawn_on(serving, &urgent_runtime());
+    tasks.running.spawn_on(serving, &urgent_runtime());
 
     let access =
         ClusterAccess { cluster, credentials: shared.credentials.clone(), dial: loaded.node.dial.clone() };
     let backend = Arc::new(NodeBackend::new(Arc::clone(shared), access, loaded.node.clone()));
     let (health, health_service) = tonic_health::server::health_reporter();
     let health_service = health_service.max_decoding_message_size(NAME_REQUEST_BYTES_MAX);
-    let reporting =
-        stop.clone().run_until_cancelled_owned(report_serving_status(Arc::clone(&backend), health));
-    tasks.spawn(supervisor.permanent("the health service", reporting.map(drop)));
+    tasks.vital("the health service", report_serving_status(Arc::clone(&backend), health));
     let known = callers.clone();
     let caller = Arc::new(move |certificates: &[_]| known.caller(certificates));
     let routes = twinsite_api::routes(backend, hub, caller, with_reflection(Routes::new(health_service))?);
@@ -148,9 +141,10 @@ pub(super) fn start(
         .accept_http1(true)
         .layer(InterceptorLayer::new(callers.interceptor(Port::Api)))
         .add_routes(routes);
-    let accepted = secured(incoming(listeners.api, "api"), &shared.credentials, Port::Api)?;
+    let accepted = secured(incoming(listeners.api, "api"), &shared.credentials, Port::Api)?
+        .inspect_ok(|_| record_success());
     let stopped = stop.clone().cancelled_owned();
-    tasks.spawn(supervisor.permanent("the API server", async move {
+    tasks.running.spawn(supervisor.permanent("the API server", async move {
         if let Err(error) = api.serve_with_incoming_shutdown(accepted, stopped).await {
             tracing::error!(%error, "API server failed");
         }
@@ -158,12 +152,12 @@ pub(super) fn start(
 
     if let Some(listener) = listeners.announce {
         let answering = announced.serve(listener, stop.clone());
-        tasks.spawn(supervisor.permanent("the endpoint for meeting instances", answering));
+        tasks.vital("the endpoint for meeting instances", answering);
     }
     if let Some((listener, handle)) = listeners.metrics {
-        let (shared, readiness, stop) = (Arc::clone(shared), readiness.clone(), stop.clone());
+        let (shared, readiness, stop) = (Arc::clone(shared), shared.readiness.clone(), stop.clone());
         let server = metrics::serve(listener, handle, shared, readiness, stop);
-        tasks.spawn(supervisor.permanent("the metrics listener", server));
+        tasks.vital("the metrics listener", server);
     }
     Ok(())
 }

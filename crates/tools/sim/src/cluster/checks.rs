@@ -4,6 +4,7 @@ pub(crate) mod addresses;
 pub(crate) mod announced;
 mod conditions;
 mod convergence;
+pub(super) mod excuses;
 mod fingerprints;
 pub(crate) mod headlines;
 pub(crate) mod liveness;

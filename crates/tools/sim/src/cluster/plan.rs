@@ -1,5 +1,6 @@
 //! The plan of one seed: the cluster, the faults and their rate, and the network conditions.
 
+use super::checks::liveness::NodeSet;
 use super::faults::kinds::{
     ClusterFault, ManagedRedisFault, PARTIAL_FAILURES, PartialFailure, RedisImpairment,
 };
@@ -7,12 +8,12 @@ use super::faults::obstacles::Obstacle;
 use super::managed::{ManagedPlan, specify};
 use super::seeded_bug::SeededBug;
 use super::world::disk::DiskBehaviour;
-use super::world::driver::KernelLatency;
+use super::world::kernel::KernelLatency;
 use super::world::net::NetworkConditions;
 use super::world::paths::HostProbes;
 use super::world::provider::ProviderBehaviour;
 use crate::clock::{TrueTime, nanos};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use twinsite_model::spec::{
@@ -26,6 +27,7 @@ const MS: TrueTime = 1_000_000;
 const WIDE_DELAY_MAX: TrueTime = 160 * MS;
 /// Maximum jitter between distant sites.
 const WIDE_MORE_MAX: TrueTime = 60 * MS;
+const PROBE_TARGET: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(198, 51, 100, 200)), 443);
 
 /// The session store, its timings, and the rate of client visits.
 #[derive(Debug, Clone, Copy)]
@@ -88,6 +90,8 @@ pub(super) struct Plan {
     pub(super) disk: DiskBehaviour,
     pub(super) pace: KernelLatency,
     pub(super) host_probes: HostProbes,
+    /// The nodes that report as version 0.14 does, with one bit for each index.
+    pub(super) older_reporters: NodeSet,
     /// Maximum clock drift, in parts per million.
     pub(super) drift_ppm: i32,
     /// Whether every clock has the maximum drift, fast or slow.
@@ -180,6 +184,7 @@ impl Plan {
                 goodbye_max: Duration::from_millis(random.u64(1..=400)),
             },
             host_probes: HostProbes::None,
+            older_reporters: if apart.u32(..4) == 0 { apart.u8(..) } else { 0 },
             drift_ppm,
             extreme_clocks: random.bool(),
             snapshot_after: random.u64(10..=200),
@@ -209,7 +214,24 @@ impl Plan {
         let delay_max = delay_max.min(heartbeat / 3).max(delay_min);
         self.network_conditions = NetworkConditions { delay_min, delay_max, lost: 0, doubled: 0 };
         (self.behaviour, self.operator_requests, self.format) = (ProviderBehaviour::CALM, 0, Format::NEWEST);
+        self.older_reporters = 0;
         self
+    }
+
+    /// Gives the addresses a probe target, if the run needs one and its nodes can read that.
+    pub(super) fn add_probe_target(&mut self) {
+        let kills_target = |fault: &ClusterFault| {
+            use PartialFailure::{All, Two};
+            matches!(fault, ClusterFault::Partial(All(Obstacle::TargetDead) | Two(_, Obstacle::TargetDead)))
+        };
+        let faults = if self.lasting.is_some() { self.lasting.as_slice() } else { &self.fault_kinds };
+        if self.format == Format::NEWEST
+            && (self.host_probes == HostProbes::OnlyTarget || faults.iter().any(kills_target))
+        {
+            for ip in &mut Arc::make_mut(&mut self.spec).floating_ips {
+                ip.probe_target = Some(PROBE_TARGET);
+            }
+        }
     }
 }
 
@@ -323,12 +345,14 @@ impl Plan {
         let Self { spec, every, network_conditions, disk, pace, drift_ppm, rooms, managed, .. } = self;
         let fault_kinds = self.lasting.map_or_else(|| self.fault_kinds.clone(), |only| vec![only]);
         format!(
-            "{} nodes, {} addresses, {}; {fault_kinds:?} every {every:?}; {network_conditions:?}; {disk:?}; {pace:?}; {rooms:?}; {managed:?}; clocks within {drift_ppm} ppm; {:?}; {} failovers",
+            "{} nodes, {} addresses, {}; {fault_kinds:?} every {every:?}; {network_conditions:?}; {disk:?}; {pace:?}; {rooms:?}; {managed:?}; clocks within {drift_ppm} ppm; {:?}; {} failovers; {} ports; older reporters {:05b}",
             spec.nodes.len(),
             spec.floating_ips.len(),
             spec.profile,
             self.host_probes,
-            spec.policy.failovers_max
+            spec.policy.failovers_max,
+            spec.floating_ips[0].ports.len(),
+            self.older_reporters
         )
     }
 }
@@ -375,6 +399,9 @@ fn spec(random: &mut fastrand::Rng, drift_ppm: i32, redis: bool) -> ClusterSpec 
         }
         let call = Duration::from_millis(random.u64(400..=1_200));
         spec.timing.provider_call = Some(HumanDuration(call));
+    }
+    if random.u32(..4) == 0 {
+        spec.floating_ips.iter_mut().for_each(|ip| ip.ports.truncate(1));
     }
     if drift_ppm > 1_000 {
         spec.timing.drift_ppm = Some(100_000);
@@ -428,6 +455,7 @@ impl Plan {
             },
             pace: KernelLatency { rule_max: ms(1), goodbye_max: ms(10) },
             host_probes: HostProbes::None,
+            older_reporters: 0,
             drift_ppm: 0,
             extreme_clocks: false,
             snapshot_after: 200,
@@ -529,7 +557,8 @@ mod tests {
     #[test]
     fn every_seed_draws_a_valid_specification() {
         for seed in 0..200 {
-            let plan = Plan::draw(&mut fastrand::Rng::with_seed(seed), true);
+            let mut plan = Plan::draw(&mut fastrand::Rng::with_seed(seed), true);
+            plan.add_probe_target();
             assert_eq!(validate::check(&plan.spec), []);
             let first = Command::ApplySpec { spec: plan.spec.clone() };
             assert!(

@@ -4,11 +4,15 @@ use super::faults::obstacles::Obstacle;
 use super::plan::Plan;
 use super::report::Run;
 use super::run_seed::SimulationRun;
+use super::world::operators::operate;
 use crate::clock::{MS, TrueTime};
 use crate::runtime::{Executor, spawn};
 use std::sync::Arc;
+use std::time::Duration;
 use twinsite_consensus::RaftStatus;
-use twinsite_controller::Severity;
+use twinsite_controller::{OperatorAction, Severity};
+use twinsite_model::Command;
+use twinsite_model::spec::{ProviderKind, ServerName};
 
 /// Starts the nodes, injects the faults, and requires that the cluster converges without breaking a rule.
 fn check(plan: Plan, inject_faults: impl FnOnce(&mut SimulationRun)) {
@@ -147,5 +151,52 @@ fn a_new_witness_makes_no_headline_good_while_clients_fail() {
         for _ in 0..20 {
             assert_ne!(cluster.headline_severity(), Some(Severity::Good));
         }
+    });
+}
+
+/// The second owner fails too, so the address waits for the first one's back-off. The liveness rule checks the whole time.
+#[test]
+fn an_address_returns_when_the_back_off_ends() {
+    check(Plan { ask_every: Duration::from_millis(500), ..Plan::fixed(&[1, 3, 5]) }, |cluster| {
+        assert_eq!(cluster.wait_for_service(10_000 * MS), 0);
+        cluster.nodes[0].kernel.obstruct(Some(Obstacle::NoUpstreams));
+        assert_eq!(cluster.wait_for_service(10_000 * MS), 1);
+        let moved_at = Executor::now();
+        cluster.nodes[0].kernel.obstruct(None);
+        cluster.nodes[1].kernel.obstruct(Some(Obstacle::NoUpstreams));
+        assert_eq!(cluster.wait_for_service(70_000 * MS), 0);
+        assert!(Executor::now() - moved_at > 55_000 * MS);
+    });
+}
+
+/// Every node with a driver has a routed address bound. An excluded owner must serve until the route has left it.
+#[test]
+fn only_the_sites_of_a_routed_address_carry_it() {
+    let mut plan = Plan::fixed(&[1, 3, 5]);
+    let spec = Arc::make_mut(&mut plan.spec);
+    let ip = &mut spec.floating_ips[0];
+    (ip.provider, ip.address, ip.sites) =
+        (ProviderKind::Ovh, [203, 0, 113, 10].into(), vec!["gra".parse().unwrap()]);
+    let ip = ip.name.clone();
+    spec.nodes
+        .iter_mut()
+        .for_each(|node| node.provider_server = ServerName::new(format!("ns-{}", node.id)).ok());
+    check(plan, |cluster| {
+        let carriers = |cluster: &SimulationRun| {
+            [0, 1].map(|node| cluster.nodes[node].running().unwrap().context.ip_driver.of(&ip).is_some())
+        };
+        assert_eq!((cluster.wait_for_service(10_000 * MS), carriers(cluster)), (0, [true, false]));
+
+        Arc::make_mut(&mut cluster.plan.spec).floating_ips[0].sites = vec!["sbg".parse().unwrap()];
+        let change = OperatorAction::Propose(Command::ApplySpec { spec: Arc::clone(&cluster.plan.spec) });
+        let (_, controller, process) = cluster.some_leader().unwrap();
+        drop(spawn(process, async move { drop(operate(&controller, change).await) }));
+        cluster.provider.slow_down(Duration::from_secs(3));
+        cluster.wait_for("the new route", 10_000 * MS, |cluster| {
+            let is_routed_away = cluster.provider.routing(&ip).unwrap().to == Some(cluster.nodes[1].id);
+            assert!(is_routed_away || carriers(cluster)[0], "the route leads to a host without the address");
+            is_routed_away
+        });
+        cluster.wait_for("the withdrawal", 5_000 * MS, |cluster| carriers(cluster) == [false, true]);
     });
 }

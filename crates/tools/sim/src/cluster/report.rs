@@ -5,7 +5,7 @@ use crate::violation::Violation;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// All event counters. Each must be non-zero over two hundred seeds.
-pub(super) const COUNTED: [&str; 127] = [
+pub(super) const COUNTED: [&str; 134] = [
     "faults in the drain of a handover",
     "faults in the fence of a handover",
     "faults while a handover is observed",
@@ -16,6 +16,13 @@ pub(super) const COUNTED: [&str; 127] = [
     "faults while a successor starts",
     "handovers without a fault",
     "replies that an owner relayed",
+    "connections that opened during a move",
+    "moves that followed another at once",
+    "routes that changed after the timeout",
+    "single ports that a firewall dropped",
+    "links that clients used up",
+    "starts of nodes with older reports",
+    "checks with a candidate in its back-off",
     "hosts that clients did not reach",
     "service ports that a firewall dropped",
     "certificates that ended",

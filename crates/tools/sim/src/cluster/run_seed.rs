@@ -2,8 +2,9 @@
 
 use super::checks::addresses::OwnershipChecker;
 use super::checks::announced;
+use super::checks::excuses::Excuses;
 use super::checks::headlines::HeadlineChecker;
-use super::checks::liveness::LivenessChecker;
+use super::checks::liveness::{LivenessChecker, PLACES_MAX};
 use super::checks::oracle::{Fence, Oracle};
 use super::checks::room_log::RoomLog;
 use super::checks::watch::Watches;
@@ -21,11 +22,11 @@ use super::world::instances::{Files, WriteRecord};
 use super::world::net::Net;
 use super::world::node::Node;
 use super::world::probe_model::ProbeModel;
-use super::world::process::ProcessStart;
+use super::world::process_start::ProcessStart;
 use super::world::provider::SimProvider;
 use super::world::rooms::Meetings;
 use crate::clock::{MS, TrueTime, nanos};
-use crate::runtime::Executor;
+use crate::runtime::{Executor, spawn};
 use crate::trace::Trace;
 use crate::violation::Rule;
 use parking_lot::Mutex;
@@ -54,6 +55,7 @@ pub(super) struct SimulationRun {
     pub(super) oracle: Oracle,
     pub(super) addresses: OwnershipChecker,
     pub(super) liveness: LivenessChecker,
+    pub(super) excuses: Excuses,
     pub(super) headlines: HeadlineChecker,
     pub(super) watches: Watches,
     pub(super) meetings: Meetings,
@@ -96,6 +98,7 @@ impl SimulationRun {
         let mut random = Executor::random();
         let mut plan = Plan::draw_for(mistake, &mut random);
         adjust(&mut plan);
+        plan.add_probe_target();
         plan.disk.lies = mistake == Some(SeededBug::AcknowledgeBeforeSync);
         plan.disk.loses_votes = mistake == Some(SeededBug::VoteNotKept);
         plan.disk.guesses = mistake == Some(SeededBug::DamageIsGuessedAt);
@@ -158,6 +161,7 @@ impl SimulationRun {
             oracle: Oracle::default(),
             addresses: OwnershipChecker::new(ips),
             liveness,
+            excuses: Excuses::default(),
             headlines: HeadlineChecker::default(),
             watches: Watches::default(),
             meetings,
@@ -193,6 +197,7 @@ impl SimulationRun {
 
     /// Heals all faults, checks that the cluster converges, and ends the run.
     pub(super) fn converge(mut self) -> SeedReport {
+        self.leave_joint_configuration();
         self.heal();
         let well_by = Executor::now() + self.plan.convergence_timeout();
         let mut wrong = Some("healed just now".to_owned());
@@ -229,6 +234,21 @@ impl SimulationRun {
             self.count("writes lost with the primary Redis", lost);
         }
         self.report()
+    }
+
+    /// Lets a leader that runs an older program begin a change of the voters, and not finish it.
+    fn leave_joint_configuration(&mut self) {
+        let Some((raft, _, process)) = self.some_leader().filter(|_| self.plan.format < Format::NEWEST)
+        else {
+            return;
+        };
+        let voter = raft.status().borrow().voters().find(|voter| *voter != raft.node());
+        let Some(voter) = voter.filter(|_| self.replacement.is_none() && self.disaster.lost.is_empty())
+        else {
+            return;
+        };
+        drop(spawn(process, async move { drop(raft.begin_joint_promotion(voter).await) }));
+        self.advance(self.plan.network_conditions.delay_min);
     }
 
     /// Ends the run.
@@ -404,6 +424,8 @@ impl SimulationRun {
         let (watches, provider, meetings) =
             (self.watches.clone(), self.provider.clone(), self.meetings.clone());
         let host_probes = self.plan.host_probes;
+        let has_older_reports = self.has_older_reports(node);
+        self.count("starts of nodes with older reports", u64::from(has_older_reports));
         let note = self.disaster.note.as_ref().filter(|(survivor, _)| *survivor == node);
         let recovery = note.map(|(_, note)| note.clone());
         let (site, files) = (spec.nodes[node].site.clone(), self.files.clone());
@@ -422,6 +444,7 @@ impl SimulationRun {
             guardian,
             sight,
             host_probes,
+            has_older_reports,
             pace,
             provider,
             mistake,
@@ -432,6 +455,10 @@ impl SimulationRun {
             redis,
             relay,
         });
+    }
+
+    pub(super) fn has_older_reports(&self, node: usize) -> bool {
+        node < PLACES_MAX && self.plan.older_reporters >> node & 1 == 1
     }
 
     fn is_witness(&self, id: NodeId) -> bool {

@@ -58,6 +58,19 @@ impl SeededBug {
         )
     }
 
+    /// Whether the bug can only appear while clients keep their connections.
+    pub(super) const fn is_about_handovers(self) -> bool {
+        matches!(
+            self,
+            Self::KeptSocketNotBound
+                | Self::Rule(
+                    DisabledRule::NewOwnerDrains
+                        | DisabledRule::LastConnectionsUnconfirmed
+                        | DisabledRule::LateRouteIgnored
+                )
+        )
+    }
+
     /// Whether the bug can only appear with provider calls.
     pub(super) const fn is_about_provider_calls(self) -> bool {
         matches!(

@@ -2,19 +2,20 @@
 
 pub(crate) mod clients;
 pub(crate) mod disk;
-pub(crate) mod driver;
-mod external_probes;
+mod driver;
 mod gossip;
 mod guardian;
 pub(crate) mod instances;
-mod kernel;
+pub(crate) mod kernel;
 pub(crate) mod net;
 pub(crate) mod node;
+mod observations;
 pub(crate) mod operators;
 pub(crate) mod paths;
 pub(crate) mod probe_model;
-mod probes;
 pub(crate) mod process;
+pub(crate) mod process_start;
 pub(crate) mod provider;
+mod proxy;
 pub(crate) mod relay;
 pub(crate) mod rooms;

@@ -16,6 +16,14 @@ impl twinsite_consensus::runtime::traits::Instant for SimInstant {
     fn now() -> Self {
         Self(executor::boot_now())
     }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        self.0.0.checked_add(duration).map(|time| Self(BootTime(time)))
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        self.0.0.checked_sub(duration).map(|time| Self(BootTime(time)))
+    }
 }
 
 impl Add<Duration> for SimInstant {

@@ -30,7 +30,8 @@ use tokio_util::task::TaskTracker;
 use twinsite_model::Verdict;
 use twinsite_model::spec::{Balance, HumanDuration, UpstreamProtocol};
 
-/// Starts an upstream that serves cleartext HTTP/2, and also HTTP/1.1 with `WebSockets`.
+/// Starts an upstream that serves cleartext HTTP/2, and also HTTP/1.1 with `WebSockets`. It counts the HTTP/2
+/// connections with requests of clients.
 async fn http2_upstream(connections: Arc<AtomicUsize>) -> SocketAddr {
     scripted(move |stream| {
         let connections = Arc::clone(&connections);
@@ -40,12 +41,19 @@ async fn http2_upstream(connections: Arc<AtomicUsize>) -> SocketAddr {
             if !is_http2 {
                 return serve("h1", stream).await;
             }
-            connections.fetch_add(1, Ordering::Relaxed);
-            let service = service_fn(|request: Request<Incoming>| async move {
-                let echo = format!("{:?} {} {:?}", request.version(), request.uri(), request.headers());
-                let body = request.into_body().collect().await.unwrap().to_bytes();
-                let echo = [echo.as_bytes(), b"\n", &body].concat();
-                Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(echo))))
+            let is_counted = std::sync::Once::new();
+            let service = service_fn(|request: Request<Incoming>| {
+                if request.uri().path().starts_with("/web/") {
+                    is_counted.call_once(|| {
+                        connections.fetch_add(1, Ordering::Relaxed);
+                    });
+                }
+                async move {
+                    let echo = format!("{:?} {} {:?}", request.version(), request.uri(), request.headers());
+                    let body = request.into_body().collect().await.unwrap().to_bytes();
+                    let echo = [echo.as_bytes(), b"\n", &body].concat();
+                    Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(echo))))
+                }
             });
             let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
             drop(server.serve_connection(TokioIo::new(stream), service).await);
@@ -75,14 +83,13 @@ async fn h2c_carries_requests_and_http1_carries_websockets() {
             "{answer}"
         );
     }
-    // One connection for the HTTP/2 probe and a few for all requests. Each core has its own.
+    // Each of the two cores has its own connection.
     let made = connections.load(Ordering::Relaxed);
-    assert!(made <= 42, "{made} connections");
-    let before = connections.load(Ordering::Relaxed);
+    assert!((1..=2).contains(&made), "{made} connections");
     for _ in 0..20 {
         assert!(ask(bench.own, &get("/web/")).await.contains("HTTP/2.0"));
     }
-    assert!(connections.load(Ordering::Relaxed) <= before + 2, "connections are not shared");
+    assert!(connections.load(Ordering::Relaxed) <= 2, "connections are not shared");
 
     let mut socket = websocket(bench.own, "/rooms/?roomId=a").await;
     assert_eq!(socket.next().await.unwrap().unwrap().into_text().unwrap().as_str(), "h1");

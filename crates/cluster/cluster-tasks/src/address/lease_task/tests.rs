@@ -66,7 +66,7 @@ impl LeaseFixture {
             me,
             lead.raft.clone(),
             NoPeers,
-            &Supervisor::new(stop.clone()),
+            &Supervisor::new::<twinsite_consensus::TokioRuntime>(stop.clone()),
             stop.clone(),
         );
         let assigned_driver = watch::Sender::new(Some(Arc::clone(ip_driver) as Arc<dyn FloatingIpDriver>));

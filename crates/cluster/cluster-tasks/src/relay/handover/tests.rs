@@ -1,6 +1,8 @@
 //! The end of a handover, with a next owner that lags.
 
 use super::*;
+use crate::address::floating_ip_driver::FloatingIpHandles;
+use crate::example::{ip, moved_state, owner};
 use crate::relay::addresses::Role;
 use crate::relay::tests::{FakeKernel, FakeSocket, flow};
 use crate::relay::{RelayChannel, RelayDialer};
@@ -10,6 +12,7 @@ use parking_lot::Mutex;
 use std::sync::Weak;
 use tokio::time::{Instant, sleep};
 use twinsite_consensus::TokioRuntime;
+use twinsite_model::StepResult;
 
 const LAG: Duration = Duration::from_millis(80);
 
@@ -84,4 +87,22 @@ async fn the_address_stays_until_the_next_owner_diverts_the_last_connection() {
 #[tokio::test(start_paused = true)]
 async fn a_late_confirmation_does_not_close_the_other_connections() {
     assert_eq!(finish(true, LAG / 2).await, (LAG / 2, false));
+}
+
+/// The former owner sees only the state after the move's timeout, as after a snapshot.
+#[tokio::test(start_paused = true)]
+async fn the_handover_of_a_routed_address_lasts_until_its_route_has_changed() {
+    let relay = Relay::new(NodeId(1), Arc::new(FakeKernel::default()), Arc::new(NewSockets::default()));
+    let (mut state, mut arrivals) = (moved_state(StepResult::TimedOut), Arrivals::default());
+    let targets = |state: &State, arrivals: &Arrivals| {
+        relay.follow::<TokioRuntime>(state, Incarnation(1), arrivals, &FloatingIpHandles::default());
+        relay.0.handovers.lock().get(&ip()).map(|handover| handover.sweep.targets.clone())
+    };
+    arrivals.update(&state, |_| Vec::new());
+    assert_eq!(targets(&state, &arrivals), Some(vec![NodeId(3)]));
+    state.floating_ips[&ip()].owner = Some(owner(4, 6));
+    arrivals.update(&state, |_| Vec::new());
+    assert_eq!(targets(&state, &arrivals), Some(vec![NodeId(4)]), "the first target has failed");
+    arrivals.complete(&ip());
+    assert_eq!(targets(&state, &arrivals), None);
 }

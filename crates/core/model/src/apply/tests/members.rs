@@ -42,6 +42,9 @@ fn an_older_format_replaces_the_member_as_it_always_did() {
     let mut cluster = Cluster::new();
     assert!(cluster.state.format < Format::AVAILABILITY);
     cluster.done(Command::PutNode { node: copied() });
+    let mut expected = samples::spec().nodes;
+    expected[0] = copied();
+    assert_eq!(cluster.state.spec.unwrap().nodes, expected);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! `twinsite support-bundle`: writes a support bundle as one file. It contains no keys, passwords or room names.
 
 mod secrets;
+mod tasks;
 
 use crate::error::{CliError, Exit};
 use crate::output;
@@ -125,6 +126,9 @@ pub async fn run(arguments: &BundleArguments) -> Result<Exit, CliError> {
     for (name, words) in ASKED {
         let words: Vec<_> = [this.as_str()].iter().chain(words).copied().collect();
         bundle.add(name, &command_output(&words).await).map_err(failed)?;
+    }
+    if let Some(data) = &data {
+        bundle.add("tasks.txt", &tasks::text(data, PART_TIMEOUT).await).map_err(failed)?;
     }
     for (name, words) in OF_SYSTEM {
         bundle.add(name, &command_output(words).await).map_err(failed)?;

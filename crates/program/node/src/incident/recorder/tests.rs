@@ -97,12 +97,12 @@ fn at(after_ms: u64) -> WallTime {
 }
 
 fn answered(node: u64, epoch: u64) -> ExternalProbeResult {
-    ExternalProbeResult::Answered {
+    ExternalProbeResult::Answered(Responder {
         cluster: "meeting".to_owned(),
         node: NodeId(node),
         token: Token::new(1, epoch),
         incarnation: Incarnation(1),
-    }
+    })
 }
 
 #[test]

@@ -21,8 +21,8 @@ pub(crate) fn replicator(
     ConnectionReplicator {
         connections: shared.connections.clone(),
         source: ProxyConnections(proxy),
-        listeners: Successors { me: shared.me, raft: shared.raft.clone() },
-        way: shared.peers.clone(),
+        listeners: Successors { me: shared.node.me, raft: shared.node.raft.clone() },
+        way: shared.node.peers.clone(),
     }
 }
 

@@ -8,19 +8,18 @@ use crate::tasks::shared::NodeShared;
 use std::net::TcpStream;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use twinsite_cluster_tasks::{DataPlane, FloatingIpDeps, GuardianApi};
+use std::time::Duration;
+use twinsite_cluster_tasks::{FloatingIpDeps, GuardianApi};
 use twinsite_consensus::TokioRuntime;
-use twinsite_controller::LeaseStopReason;
 use twinsite_floating_ip::{
     AddressProvider, AddressProviderError, Admission, ConnectionAcceptor, Lease, Loopback, Netlink,
-    ProviderFuture, RoutedAddress, ServePermit, TableSharing, install_rules, take_over,
+    RoutedAddress, ServePermit, TableSharing, install_rules, take_over,
 };
 use twinsite_guardian::{GuardianError, HeldAddress};
 use twinsite_model::spec::{FloatingIpSpec, OnQuorumUnknown};
 use twinsite_model::{BootTime, FloatingIpName, Format, InterfaceName, Token};
 use twinsite_node_config::config::HostConfig;
-use twinsite_proxy::{CloseMode, LeaseCheck, Proxy};
+use twinsite_proxy::{LeaseCheck, Proxy};
 use twinsite_rooms::Quorum;
 
 /// Returns the dependencies for an address that the owner adds itself.
@@ -45,7 +44,7 @@ pub(crate) fn leased_deps(
     };
     FloatingIpDeps {
         provider,
-        data_plane: Arc::new(LeasedDataPlane(host.clone())),
+        data_plane: host.traffic().data_plane::<TokioRuntime>(spec),
         guard: Arc::new(guard.clone()),
         interface,
     }
@@ -55,17 +54,17 @@ pub(crate) fn leased_deps(
 pub(crate) fn routed_deps(
     spec: &FloatingIpSpec,
     interface: Option<InterfaceName>,
-    proxy: &Proxy,
+    host: &HostRelay,
     guard: &GuardianHandle,
     shared: &NodeShared,
 ) -> FloatingIpDeps {
-    let (ip, acceptor) = (spec.name.clone(), proxy.clone());
+    let (ip, acceptor) = (spec.name.clone(), host.proxy.clone());
     let accepted = move |serving| {
         Arc::new(ProxyAcceptor { proxy: acceptor, authority: Arc::new(RoutedLeaseCheck { ip, serving }) })
             as Arc<dyn ConnectionAcceptor>
     };
-    let (name, raft) = (spec.name.clone(), shared.raft.clone());
-    let (view, closing) = (shared.quorum.view(), shared.closing.clone());
+    let (name, raft) = (spec.name.clone(), shared.node.raft.clone());
+    let (view, closing) = (shared.node.quorum.view(), host.closing.clone());
     let admission = move || {
         if closing.is_cancelled() {
             return Admission::NothingNew;
@@ -78,7 +77,7 @@ pub(crate) fn routed_deps(
         RoutedAddress::start(&spec.name, spec.address, &spec.ports, interface, accepted, admission);
     FloatingIpDeps {
         provider: Arc::new(provider),
-        data_plane: Arc::new(RoutedDataPlane),
+        data_plane: host.traffic().data_plane::<TokioRuntime>(spec),
         guard: Arc::new(guard.clone()),
         interface: None,
     }
@@ -136,39 +135,6 @@ impl GuardianApi for GuardianHandle {
 
     fn released(&self, ip: &FloatingIpName, token: Token) -> Result<(), GuardianError> {
         Self::released(self, ip, token)
-    }
-}
-
-/// The proxy as the data plane of a leased address.
-struct LeasedDataPlane(HostRelay);
-
-impl DataPlane for LeasedDataPlane {
-    fn close<'a>(
-        &'a self,
-        ip: &'a FloatingIpName,
-        why: LeaseStopReason,
-        timeout: Duration,
-    ) -> ProviderFuture<'a, ()> {
-        let closing = match why {
-            LeaseStopReason::Planned => CloseMode::Planned,
-            LeaseStopReason::Involuntary => CloseMode::Involuntary,
-        };
-        Box::pin(async move {
-            let began = Instant::now();
-            if closing == CloseMode::Planned {
-                self.0.relay.finish_handover::<TokioRuntime>(ip, timeout / 2).await;
-            }
-            self.0.proxy.close_floating(ip, closing, timeout.saturating_sub(began.elapsed())).await;
-        })
-    }
-}
-
-/// Data plane of a routed address. Connections outlive the lease, and end when their packets stop arriving.
-struct RoutedDataPlane;
-
-impl DataPlane for RoutedDataPlane {
-    fn close<'a>(&'a self, _: &'a FloatingIpName, _: LeaseStopReason, _: Duration) -> ProviderFuture<'a, ()> {
-        Box::pin(std::future::ready(()))
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use twinsite_cluster_tasks::record_success;
 use twinsite_guardian::{GuardianClient, GuardianConnection, GuardianError, HeldAddress, LeasedAddress};
 use twinsite_model::{BootTime, FloatingIpName, Incarnation, Token};
 
@@ -57,6 +58,7 @@ impl GuardianHandle {
         gone: CancellationToken,
     ) {
         loop {
+            record_success();
             self.0.client.load_full().lost().await;
             tracing::warn!("guardian is gone; reconnecting");
             let lost_at = Instant::now();

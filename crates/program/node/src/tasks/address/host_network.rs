@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio_util::sync::CancellationToken;
+use twinsite_cluster_tasks::record_success;
 use twinsite_floating_ip::{ReplyRoute, installed_rules, remove_rules, route_replies};
 use twinsite_model::FloatingIpName;
 use twinsite_model::spec::FloatingIpSpec;
@@ -54,17 +54,17 @@ impl NetworkReconciler {
         Self { config, wanted, routes, managed: recorded.clone(), recorded, error: None }
     }
 
-    /// Reconciles until cancelled.
-    pub(crate) async fn run(mut self, shared: Arc<NodeShared>, stop: CancellationToken) {
+    /// Reconciles. Never returns.
+    pub(crate) async fn run(mut self, shared: Arc<NodeShared>) {
         let mut configured = None;
-        while !stop.is_cancelled() {
-            let (state, is_removed) = (shared.raft.state(), is_removed(&shared));
+        loop {
+            let (state, is_removed) = (shared.node.raft.state(), is_removed(&shared));
             if let Some(spec) = &state.spec {
                 let version = (state.spec_changed(), is_removed);
                 let is_new = configured.replace(version) != Some(version);
                 if is_new {
                     // A removed node may never receive the specification without it.
-                    self.configure(eligible_ips(spec, shared.me).filter(|_| !is_removed));
+                    self.configure(eligible_ips(spec, shared.node.me).filter(|_| !is_removed));
                 }
                 self.managed.extend(installed_rules());
                 if is_new && !self.managed.is_empty() || self.has_work() {
@@ -76,7 +76,8 @@ impl NetworkReconciler {
                     self = this;
                 }
             }
-            stop.run_until_cancelled(tokio::time::sleep(RECONCILE_EVERY)).await;
+            record_success();
+            tokio::time::sleep(RECONCILE_EVERY).await;
         }
     }
 

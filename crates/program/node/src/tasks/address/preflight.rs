@@ -8,19 +8,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
-use twinsite_cluster_tasks::NodeRuntime;
+use twinsite_cluster_tasks::{NodeRuntime, PreflightFailures, record_success};
 use twinsite_consensus::TokioRuntime;
 use twinsite_floating_ip::{HostListener, HostListeners, Program, obstacle};
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
-use twinsite_model::{ClusterSpec, FloatingIpName, NodeId};
+use twinsite_model::{ClusterSpec, NodeId};
 use twinsite_node_config::config::NodeConfig;
 
 /// Interval between checks.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-
-/// For each address that this node could not serve, one line with the reason and the remedy.
-pub(crate) type PreflightFailures = BTreeMap<FloatingIpName, String>;
 
 /// Runs the checks of one node.
 pub(crate) struct Preflight {
@@ -40,8 +36,8 @@ impl Preflight {
         (Self { shared, config, found, programs: ProgramCache::default() }, receiver)
     }
 
-    /// Repeats the checks until cancelled.
-    pub(crate) async fn run(mut self, stop: CancellationToken) {
+    /// Repeats the checks until the task is dropped.
+    pub(crate) async fn run(mut self) {
         loop {
             // An interface query may block in the kernel for a long time. It must not delay other tasks.
             let looked = tokio::task::spawn_blocking(move || {
@@ -57,23 +53,20 @@ impl Preflight {
                 }
                 changed
             });
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => return,
-                () = tokio::time::sleep(LOOK_EVERY) => {}
-            }
+            record_success();
+            tokio::time::sleep(LOOK_EVERY).await;
         }
     }
 
     fn check_all(&mut self) -> PreflightFailures {
-        let state = self.shared.raft.state();
+        let state = self.shared.node.raft.state();
         let Some(spec) = &state.spec else { return PreflightFailures::new() };
         let listeners = HostListeners::read().unwrap_or_else(|error| {
             tracing::debug!(%error, "listening sockets could not be read");
             HostListeners::default()
         });
         let mut found = PreflightFailures::new();
-        for ip in eligible_ips(spec, self.shared.me) {
+        for ip in eligible_ips(spec, self.shared.node.me) {
             if let Some(why) = self.obstacle(ip, &listeners) {
                 found.insert(ip.name.clone(), why);
             }
@@ -84,7 +77,7 @@ impl Preflight {
 
     fn obstacle(&mut self, ip: &FloatingIpSpec, listeners: &HostListeners) -> Option<String> {
         let seen =
-            self.shared.ip_driver.of(&ip.name).map(|ip_driver| ip_driver.observe()).unwrap_or_default();
+            self.shared.node.ip_driver.of(&ip.name).map(|ip_driver| ip_driver.observe()).unwrap_or_default();
         let mut reasons = Vec::new();
         if let Some(proxy) = self.shared.proxy.as_ref().filter(|_| !ip.tls_ports.is_empty()) {
             let why = proxy.certificates().unusable_reason(TokioRuntime::wall_now());

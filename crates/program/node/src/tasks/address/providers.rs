@@ -2,7 +2,7 @@
 //! servers, and `node.toml` the credentials. The tasks run for the node's whole lifetime.
 
 use super::provider_clients::ProviderClients;
-use crate::tasks::shared::NodeShared;
+use crate::tasks::shared::Context;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -10,8 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::sync::CancellationToken;
-use twinsite_cluster_tasks::{ProviderCallRunner, ProviderStatusMap};
+use twinsite_cluster_tasks::{ProviderStatusMap, record_success};
 use twinsite_floating_ip::ProviderFuture;
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
 use twinsite_model::{BootTime, ClusterSpec, FloatingIpName, ProviderCall, ProviderCallId};
@@ -51,11 +50,11 @@ impl ProviderCallRunners {
     }
 
     /// Starts and updates the runners to match the specification.
-    pub(crate) fn follow(&mut self, spec: &ClusterSpec, shared: &NodeShared, stop: &CancellationToken) {
+    pub(crate) fn follow(&mut self, spec: &ClusterSpec, node: &Context) {
         for (name, way) in &self.ways {
             if spec.floating_ip(name).is_none_or(|ip| !ip.provider.is_routed()) {
                 way.retarget(None, |_| None);
-                shared.provider_statuses.forget(name);
+                node.provider_statuses.forget(name);
             }
         }
         for ip in spec.floating_ips.iter().filter(|ip| ip.provider.is_routed()) {
@@ -70,40 +69,22 @@ impl ProviderCallRunners {
             if way.api().is_none() {
                 continue; // no credentials, and they do not change until a restart
             }
-            spawn_tasks(ip.name.clone(), &way, shared, stop);
+            spawn_tasks(&ip.name, &way, node);
             self.ways.insert(ip.name.clone(), way);
         }
     }
 }
 
-fn spawn_tasks(
-    ip: FloatingIpName,
-    way: &Arc<SwappableRoutedApi>,
-    shared: &NodeShared,
-    stop: &CancellationToken,
-) {
-    let runner = ProviderCallRunner {
-        ip: ip.clone(),
-        me: shared.me,
-        incarnation: shared.incarnation,
-        raft: shared.raft.clone(),
-        peers: shared.peers.clone(),
-        api: Arc::clone(way) as Arc<dyn RoutedApi>,
-        provider_statuses: shared.provider_statuses.clone(),
-        changed: Arc::clone(&shared.report_soon),
-    };
-    tokio::spawn(shared.supervisor.permanent("the provider call runner", runner.run(stop.clone())).boxed());
+fn spawn_tasks(ip: &FloatingIpName, way: &Arc<SwappableRoutedApi>, node: &Context) {
+    tokio::spawn(node.provider_task(ip.clone(), Arc::clone(way) as Arc<dyn RoutedApi>));
     let checks = check_periodically(
-        ip,
+        ip.clone(),
         Arc::clone(way),
-        shared.provider_statuses.clone(),
-        Arc::clone(&shared.report_soon),
+        node.provider_statuses.clone(),
+        Arc::clone(&node.report_soon),
     );
-    let stop = stop.clone();
-    let checks = async move {
-        stop.run_until_cancelled(checks).await;
-    };
-    tokio::spawn(shared.supervisor.permanent("the provider preflight check", checks).boxed());
+    let checks = node.stop.clone().run_until_cancelled_owned(checks).map(drop);
+    tokio::spawn(node.supervisor.permanent(format!("the check of the provider of {ip}"), checks));
 }
 
 /// Checks credentials, permissions and destinations. An expired key would otherwise go unnoticed until a failover.
@@ -139,6 +120,9 @@ async fn check_periodically(
         }
         due = Instant::now() + if findings.is_empty() { api.check_interval() } else { RECHECK_INTERVAL };
         checked_credentials = credentials;
+        if findings.is_empty() {
+            record_success();
+        }
         if statuses.set_findings(&ip, findings) {
             report_soon.notify_one();
         }

@@ -1,5 +1,6 @@
 //! This process's relay of kept connections. It has its own thread, which outlives the node after a reload.
 
+mod clients;
 mod dialer;
 mod kernel;
 
@@ -17,11 +18,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio_rustls::server::TlsStream;
-use twinsite_cluster_tasks::{Relay, RelayKernel, can_keep};
+use tokio_util::sync::CancellationToken;
+use twinsite_cluster_tasks::{ClientTraffic, Relay, RelayKernel, Supervisor, can_keep, record_success};
 use twinsite_consensus::TokioRuntime;
 use twinsite_floating_ip::{IceCheckReader, boot_now};
 use twinsite_membership::{CheckedStream, credential};
-use twinsite_model::{ClusterSpec, NodeId, State};
+use twinsite_model::{ClusterSpec, NodeId};
 use twinsite_node_config::config::HostConfig;
 use twinsite_node_config::live_credentials::LiveCredentials;
 use twinsite_proxy::Proxy;
@@ -51,6 +53,8 @@ pub(crate) struct HostRelay {
     /// The connections of earlier processes of this node, by their PID.
     pub(crate) predecessors: Arc<Mutex<BTreeMap<u32, u32>>>,
     pub(crate) credentials: LiveCredentials,
+    /// Cancelled when routed addresses must stop accepting new connections.
+    pub(crate) closing: CancellationToken,
     spec: Arc<ArcSwap<ClusterSpec>>,
     runtime: Handle,
 }
@@ -67,6 +71,7 @@ impl HostRelay {
         loaded: &HostConfig,
         proxy: Proxy,
         credentials: LiveCredentials,
+        supervisor: &Supervisor,
         runtime: &Handle,
     ) -> Self {
         let kernel = Arc::new(HostKernel::new(runtime.clone()));
@@ -87,13 +92,18 @@ impl HostRelay {
         };
         relay.configure(&loaded.spec);
         let (renewing, mut renewals) = (relay.clone(), credentials.subscribe());
-        runtime.spawn(async move {
+        runtime.spawn(supervisor.optional("the relay's renewal of links", async move {
             while renewals.changed().await.is_ok() {
                 renewing.renew_links(boot_now());
+                record_success();
             }
-        });
-        runtime.spawn(relay.clone().run::<TokioRuntime>(Arc::new(dialer)));
-        runtime.spawn(kernel.read_packets(relay.clone()));
+        }));
+        // Without its timers, kept connections would hang. The node's exit resets them.
+        runtime.spawn(
+            supervisor.permanent("the relay's timers", relay.clone().run::<TokioRuntime>(Arc::new(dialer))),
+        );
+        runtime
+            .spawn(supervisor.optional("the relay's reader of packets", kernel.read_packets(relay.clone())));
         let limit = loaded.node.keep_connections.0;
         Self {
             relay,
@@ -102,6 +112,7 @@ impl HostRelay {
             obstacle,
             predecessors: Arc::default(),
             credentials,
+            closing: CancellationToken::new(),
             spec,
             runtime: runtime.clone(),
         }
@@ -111,15 +122,16 @@ impl HostRelay {
         self.obstacle.is_none() && !self.limit.is_zero()
     }
 
+    /// Returns the connections and the relay, as the reconciler and the shutdown use them.
+    pub(crate) fn traffic(&self) -> ClientTraffic {
+        let disabled = || self.obstacle.clone().unwrap_or_else(|| "keep_connections is 0".into());
+        let relay = self.is_enabled().then(|| self.relay.clone()).ok_or_else(disabled);
+        ClientTraffic { connections: Arc::new(self.clone()), relay }
+    }
+
     pub(crate) fn configure(&self, spec: &ClusterSpec) {
         self.spec.store(Arc::new(spec.clone()));
         self.relay.configure(spec);
-    }
-
-    pub(in crate::tasks) fn follow(&self, state: &State, shared: &NodeShared) {
-        if self.is_enabled() {
-            self.relay.follow::<TokioRuntime>(state, shared.incarnation, &shared.ip_driver);
-        }
     }
 
     /// Returns the number of connections that a reboot of this host would close, apart from those that it serves as an owner.
@@ -162,9 +174,10 @@ impl HostRelay {
         loop {
             tokio::time::sleep(LIMIT_INTERVAL).await;
             self.proxy.close_kept_idle(IDLE_GRACE);
-            let state = shared.raft.state();
-            let is_here = |ip: &_| state.owner(ip).is_some_and(|owner| owner.node == shared.me);
+            let state = shared.node.raft.state();
+            let is_here = |ip: &_| state.owner(ip).is_some_and(|owner| owner.node == shared.node.me);
             self.proxy.close_kept(|ip, age| age > self.limit && !ip.is_some_and(is_here)).await;
+            record_success();
         }
     }
 
@@ -184,6 +197,7 @@ impl HostRelay {
             for check in reader.read() {
                 self.relay.record_ice_check(check, boot_now());
             }
+            record_success();
             tokio::time::sleep(CHECKS_POLL).await;
         }
     }

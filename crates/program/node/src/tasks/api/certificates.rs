@@ -8,7 +8,7 @@ use twinsite_node_config::identity::TlsCredentials;
 impl NodeBackend {
     /// Lists the certificates that nodes report, and those that were withdrawn.
     pub(super) async fn list_certificates(&self) -> v1::ListCertificatesResponse {
-        let state = self.shared.raft.state();
+        let state = self.shared.node.raft.state();
         let reported = self.reports().await.into_iter();
         let nodes = reported.filter_map(|report| {
             let certificate = report.certificate?;
@@ -26,8 +26,8 @@ impl NodeBackend {
 
     /// Lists what this node refuses, and the removed nodes that are still leaving.
     pub(super) fn list_exclusions(&self) -> v1::ListExclusionsResponse {
-        let mut exclusions = Exclusions::clone(&self.shared.raft.membership_check().exclusions());
-        exclusions.merge(&Exclusions::of(&self.shared.raft.state()));
+        let mut exclusions = Exclusions::clone(&self.shared.node.raft.membership_check().exclusions());
+        exclusions.merge(&Exclusions::of(&self.shared.node.raft.state()));
         (&exclusions).into()
     }
 
@@ -50,7 +50,7 @@ impl NodeBackend {
             .map_err(|error| ApiError::new(ErrorReason::Refused, error.to_string()))?;
         if !dry_run {
             tracing::info!(by = caller, serial = %status.serial, "certificate installed");
-            self.shared.report_soon.notify_one();
+            self.shared.node.report_soon.notify_one();
             if let Some(host) = &self.shared.relay {
                 host.wait_for_renewed_links().await;
             }

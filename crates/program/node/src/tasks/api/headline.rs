@@ -19,12 +19,12 @@ pub(crate) async fn summary(controller_task: &ControllerHandle, state: Arc<State
 
 /// Returns the headline if this node leads.
 pub(crate) async fn of_leader(shared: &NodeShared) -> Option<v1::Headline> {
-    if !shared.raft.status().borrow().is_leader {
+    if !shared.node.raft.status().borrow().is_leader {
         return None;
     }
-    let state = shared.raft.state();
-    let summary = summary(&shared.controller_task, Arc::clone(&state)).await?;
-    let has_quorum = shared.quorum.is_known::<TokioRuntime>(&timing(&shared.raft));
+    let state = shared.node.raft.state();
+    let summary = summary(&shared.node.controller_task, Arc::clone(&state)).await?;
+    let has_quorum = shared.node.quorum.is_known::<TokioRuntime>(&timing(&shared.node.raft));
     Some(headline(&state, has_quorum, Some(&summary)))
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use twinsite_api::{ApiBackend, service_names, v1};
+use twinsite_cluster_tasks::record_success;
 use twinsite_consensus::MemberRole;
 use twinsite_controller::{Alarm, Controller};
 use twinsite_model::NodeId;
@@ -19,10 +20,10 @@ impl NodeBackend {
     /// Returns this node's view of the cluster's health.
     pub(crate) async fn cluster_health(&self) -> v1::ClusterHealth {
         let (reports, heard) = (self.reports().await, self.heard().await);
-        let alarms = self.shared.controller_task.inspect(Controller::alarms).await.unwrap_or_default();
-        let state = self.shared.raft.state();
-        let summary = headline::summary(&self.shared.controller_task, Arc::clone(&state)).await;
-        let status = self.shared.raft.status().borrow().clone();
+        let alarms = self.shared.node.controller_task.inspect(Controller::alarms).await.unwrap_or_default();
+        let state = self.shared.node.raft.state();
+        let summary = headline::summary(&self.shared.node.controller_task, Arc::clone(&state)).await;
+        let status = self.shared.node.raft.status().borrow().clone();
         let name = |node: NodeId| state.node_name(node);
         let members = status.members.iter().map(|(node, member)| v1::Member {
             id: node.0,
@@ -43,16 +44,16 @@ impl NodeBackend {
             u32::try_from(alive.saturating_sub(voters.len() / 2 + 1)).unwrap_or(u32::MAX)
         });
         let leader = status.leader.and_then(|leader| state.spec.as_ref()?.node(leader).cloned());
-        let mut peers = self.shared.reachable_nodes();
-        peers.remove(&self.shared.me);
+        let mut peers = self.shared.node.reachable_nodes();
+        peers.remove(&self.shared.node.me);
         let link = |node: &NodeId| {
-            let round_trip_us = u64::try_from(self.shared.peers.round_trip(*node)?.as_micros()).ok()?;
+            let round_trip_us = u64::try_from(self.shared.node.peers.round_trip(*node)?.as_micros()).ok()?;
             Some(v1::Link { node: node.0, node_name: name(*node), round_trip_us })
         };
         // Without a quorum, no leader can tell why the others refuse this node.
         let isolation = self.shared.readiness.get().err().filter(|why| !why.is_empty() && !self.quorum().0);
         v1::ClusterHealth {
-            node: self.shared.me.0,
+            node: self.shared.node.me.0,
             node_name: self.shared.name.to_string(),
             leader: status.leader.map(|leader| leader.0),
             leader_name: status.leader.map(name).unwrap_or_default(),
@@ -66,7 +67,7 @@ impl NodeBackend {
             redis: reported::redis_servers(&state, &reports),
             hears: peers.iter().map(|node| node.0).collect(),
             links: peers.iter().filter_map(link).collect(),
-            diagnosis: self.shared.faults.all().into_values().chain(isolation).collect(),
+            diagnosis: self.shared.node.faults.all().into_values().chain(isolation).collect(),
             alarms: alarms.iter().map(|alarm| alarm_to_pb(alarm, &name)).collect(),
         }
     }
@@ -89,6 +90,7 @@ pub(crate) async fn report_serving_status(backend: Arc<NodeBackend>, reporter: H
                 reporter.set_service_status(name, status).await;
             }
         }
+        record_success();
         tokio::time::sleep(STATUS_INTERVAL).await;
     }
 }

@@ -31,13 +31,13 @@ impl NodeBackend {
         request: v1::CheckHostsRequest,
         wanted: Option<ClusterSpec>,
     ) -> Vec<v1::HostCheck> {
-        let Some(spec) = self.shared.raft.state().spec_as_written().cloned() else { return Vec::new() };
+        let Some(spec) = self.shared.node.raft.state().spec_as_written().cloned() else { return Vec::new() };
         let limit = if request.test_notifications { NOTIFY_TIMEOUT } else { REPORT_TIMEOUT };
-        let (reachable, wanted) = (self.shared.reachable_nodes(), wanted.map(Arc::new));
-        let nodes = spec.nodes.iter().filter(|node| !request.local || node.id == self.shared.me);
+        let (reachable, wanted) = (self.shared.node.reachable_nodes(), wanted.map(Arc::new));
+        let nodes = spec.nodes.iter().filter(|node| !request.local || node.id == self.shared.node.me);
         let checks = nodes.map(async |node| {
             let check = async {
-                if node.id == self.shared.me {
+                if node.id == self.shared.node.me {
                     self.check_host(Arc::clone(&spec), wanted.clone(), request.test_notifications).await
                 } else if reachable.contains(&node.id) {
                     self.ask_host(node, &request, limit).await
@@ -112,8 +112,8 @@ fn inspect(
     spec: &ClusterSpec,
     wanted: Option<&ClusterSpec>,
 ) -> v1::HostCheck {
-    let now = obstacles(config, spec, shared.me);
-    let mut later = wanted.map(|wanted| obstacles(config, wanted, shared.me)).unwrap_or_default();
+    let now = obstacles(config, spec, shared.node.me);
+    let mut later = wanted.map(|wanted| obstacles(config, wanted, shared.node.me)).unwrap_or_default();
     // A fault that exists already must not block a repair, or an unrelated change.
     later.retain(|ip, why| now.get(ip) != Some(why));
     let routes = spec.routes.iter().filter(|_| shared.proxy.is_some() && wanted.is_none());
@@ -131,7 +131,7 @@ fn inspect(
             .chain(missing_vote(shared, spec))
             .chain(no_relay)
             .collect(),
-        faults: unable.chain(shared.faults.all().into_values()).collect(),
+        faults: unable.chain(shared.node.faults.all().into_values()).collect(),
         obstacles: later.into_iter().collect(),
         ..v1::HostCheck::default()
     }
@@ -165,16 +165,17 @@ fn unusable_targets(
 /// Returns why a new node has no vote, if it does not reach the voters.
 fn missing_vote(shared: &NodeShared, spec: &ClusterSpec) -> Option<String> {
     let (voters, reachable): (Vec<_>, _) =
-        (shared.raft.status().borrow().voters().collect(), shared.reachable_nodes());
+        (shared.node.raft.status().borrow().voters().collect(), shared.node.reachable_nodes());
     let missing =
         voters.iter().filter(|voter| !reachable.contains(voter)).filter_map(|voter| spec.node(*voter));
     let missing: Vec<_> = missing.map(|node| node.name.as_str()).collect();
-    (spec.node(shared.me)?.kind.votes() && !voters.contains(&shared.me) && !missing.is_empty()).then(|| {
-        format!(
-            "has no vote yet, and does not reach {}; load `twinsite render firewall` again there",
-            missing.join(", ")
-        )
-    })
+    (spec.node(shared.node.me)?.kind.votes() && !voters.contains(&shared.node.me) && !missing.is_empty())
+        .then(|| {
+            format!(
+                "has no vote yet, and does not reach {}; load `twinsite render firewall` again there",
+                missing.join(", ")
+            )
+        })
 }
 
 /// Returns what would keep this host from serving each address that its node may own.

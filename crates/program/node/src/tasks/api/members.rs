@@ -69,12 +69,12 @@ impl NodeBackend {
     ) -> Result<(Revision, bool), ApiError> {
         self.require_leader()?;
         let (began, dry_run) = (Instant::now(), mutation.dry_run);
-        let state = self.shared.raft.state();
+        let state = self.shared.node.raft.state();
         let revision = if state.retired_nodes.contains(&node) {
             state.revision
         } else {
             self.may_remove(node, began + JUDGE_TIMEOUT).await?;
-            if node == self.shared.me && !dry_run {
+            if node == self.shared.node.me && !dry_run {
                 self.leave_to_next_leader().await?;
             }
             self.change(caller, mutation, OperatorAction::Propose(Command::RetireNode { node })).await?
@@ -95,8 +95,8 @@ impl NodeBackend {
         let uses = |report: &NodeReport| report.certificate.as_ref().is_some_and(|it| it.serial == serial);
         // This node's last report may still have the certificate from before a renewal.
         let other =
-            self.reports().await.into_iter().filter(|report| report.node != self.shared.me).find(uses);
-        if let Some(node) = is_own.then_some(self.shared.me).or(other.map(|report| report.node)) {
+            self.reports().await.into_iter().filter(|report| report.node != self.shared.node.me).find(uses);
+        if let Some(node) = is_own.then_some(self.shared.node.me).or(other.map(|report| report.node)) {
             self.may_cut_off(node).await?;
         }
         if is_own && !mutation.dry_run {
@@ -112,11 +112,11 @@ impl NodeBackend {
 
     async fn may_cut_off(&self, node: NodeId) -> Result<(), ApiError> {
         let until = Instant::now() + JUDGE_TIMEOUT;
-        let voters: BTreeSet<_> = self.shared.raft.status().borrow().voters().collect();
+        let voters: BTreeSet<_> = self.shared.node.raft.status().borrow().voters().collect();
         while !keeps_quorum_without(&voters, &self.heard().await.unwrap_or_default(), node) {
             self.require_leader()?;
             if Instant::now() + LOOK_EVERY >= until {
-                let name = self.shared.raft.state().node_name(node);
+                let name = self.shared.node.raft.state().node_name(node);
                 let problem = format!(
                     "the certificate of {name} cannot be withdrawn: the quorum needs its vote; `twinsite members remove` the voters \
                      that are not heard, and then {name}"
@@ -131,9 +131,9 @@ impl NodeBackend {
     /// Fails once another node leads. That node then excludes this one, so that no election is needed.
     async fn leave_to_next_leader(&self) -> Result<(), ApiError> {
         twinsite_cluster_tasks::transfer_leadership(
-            self.shared.me,
-            &self.shared.raft,
-            &self.shared.controller_task,
+            self.shared.node.me,
+            &self.shared.node.raft,
+            &self.shared.node.controller_task,
         )
         .await;
         self.require_leader()
@@ -152,11 +152,11 @@ impl NodeBackend {
 
     async fn check_removal(&self, node: NodeId) -> Result<(), Obstacle> {
         let (voters, is_changing) = {
-            let status = self.shared.raft.status();
+            let status = self.shared.node.raft.status();
             let status = status.borrow();
             (status.voters().collect::<BTreeSet<_>>(), status.is_changing)
         };
-        let state = self.shared.raft.state();
+        let state = self.shared.node.raft.state();
         let is_leaving = voters.iter().any(|voter| state.retired_nodes.contains(voter));
         if is_changing || is_leaving {
             return Err(Obstacle::Changing);
@@ -167,7 +167,7 @@ impl NodeBackend {
     }
 
     fn cannot_remove(&self, node: NodeId, obstacle: &Obstacle) -> ApiError {
-        let state = self.shared.raft.state();
+        let state = self.shared.node.raft.state();
         let name = |node: &NodeId| state.node_name(*node);
         let names = |nodes: &[NodeId]| nodes.iter().map(name).collect::<Vec<_>>().join(", ");
         let node = name(&node);
@@ -195,19 +195,19 @@ impl NodeBackend {
 
     /// Waits up to `until` for a node to leave the Raft membership. Returns whether it has.
     async fn is_gone(&self, node: NodeId, until: Instant) -> bool {
-        let mut status = self.shared.raft.status();
+        let mut status = self.shared.node.raft.status();
         let gone = status.wait_for(|status| !status.is_changing && !status.members.contains_key(&node));
         matches!(timeout_at(until, gone).await, Ok(Ok(_)))
     }
 
     /// Returns the lowest node id above all that were ever used.
     pub(super) fn unused_node_id(&self) -> NodeId {
-        let state = self.shared.raft.state();
-        let status = self.shared.raft.status();
+        let state = self.shared.node.raft.state();
+        let status = self.shared.node.raft.status();
         let status = status.borrow();
         let members = status.members.keys().copied();
         let named = state.spec.iter().flat_map(|spec| &spec.nodes).map(|node| node.id);
-        let exclusions = self.shared.raft.membership_check().exclusions();
+        let exclusions = self.shared.node.raft.membership_check().exclusions();
         let used =
             state.retired_nodes.iter().chain(exclusions.removed.keys()).copied().chain(named).chain(members);
         NodeId(used.map(|node| node.0).max().unwrap_or(0) + 1)

@@ -33,7 +33,7 @@ impl Voters {
 
     /// Returns the error for a request that needs a quorum. It names the missing voters.
     pub(super) fn no_quorum(&self, shared: &NodeShared) -> ApiError {
-        let state = shared.raft.state();
+        let state = shared.node.raft.state();
         ApiError::new(
             ErrorReason::NoQuorum,
             self.describe(shared.name.as_str(), &|node| state.node_name(node)),

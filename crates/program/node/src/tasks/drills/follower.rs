@@ -39,14 +39,14 @@ pub(crate) fn follow(runner: Arc<DrillRunner>, drill: DrillId) -> DrillUpdates {
 async fn wait_for_end(runner: &DrillRunner, drill: DrillId) -> Result<v1::Drill, ApiError> {
     let shared = &runner.shared;
     loop {
-        let (state, mut changes) = shared.raft.subscribe();
+        let (state, mut changes) = shared.node.raft.subscribe();
         if let Some(record) = state.drills.iter().find(|record| record.id == drill) {
             return Ok(drill_record_to_pb(&state, record, true));
         }
         if state.drill.as_ref().is_none_or(|running| running.id != drill) {
             return Err(ApiError::new(ErrorReason::UnknownDrill, format!("drill {drill} is not remembered")));
         }
-        if !shared.quorum.is_known::<TokioRuntime>(&timing(&shared.raft)) {
+        if !shared.node.quorum.is_known::<TokioRuntime>(&timing(&shared.node.raft)) {
             return Err(ApiError::new(
                 ErrorReason::NoQuorum,
                 "this node lost the quorum: follow at another node",
@@ -64,9 +64,9 @@ async fn send_progress(runner: &DrillRunner, drill: DrillId, sender: &Sender) {
         drop(sender.send(Ok(v1::FollowDrillResponse { message: Some(Message::Progress(progress)) })).await);
     };
     loop {
-        let state = runner.shared.raft.state();
+        let state = runner.shared.node.raft.state();
         let node = state.drill.as_ref().and_then(|running| state.spec.as_ref()?.node(running.runner));
-        if node.is_some_and(|node| node.id == runner.shared.me) {
+        if node.is_some_and(|node| node.id == runner.shared.node.me) {
             let mut newest = runner.progress.subscribe();
             newest.mark_changed();
             while newest.changed().await.is_ok() {

@@ -109,8 +109,8 @@ impl DrillRunner {
         let start = DrillStartRequest {
             name: prepared.scenario.name().to_owned(),
             person: caller.to_owned(),
-            runner: self.shared.me,
-            incarnation: self.shared.incarnation,
+            runner: self.shared.node.me,
+            incarnation: self.shared.node.incarnation,
             timeout: prepared.preview.lasts_at_most.0,
             request: call.mutation.request.clone().map_or_else(random_request, Ok)?,
         };
@@ -169,7 +169,7 @@ impl DrillRunner {
             return Err(invalid(findings));
         }
         let no_spec = || ApiError::new(ErrorReason::NoSpec, "the cluster has no specification yet");
-        let known = self.shared.raft.state().spec.clone().ok_or_else(no_spec)?;
+        let known = self.shared.node.raft.state().spec.clone().ok_or_else(no_spec)?;
         let client = Client::new(self.access.options(known.nodes.iter().map(|node| node.api).collect()))?;
         // Use the currently committed specification, because this node's copy may be stale.
         let named = call.ip.clone();
@@ -192,11 +192,11 @@ impl DrillRunner {
         let shared = &self.shared;
         DrillLeaderClient {
             request_handler: DrillCoordinator::new(
-                shared.me,
-                shared.controller_task.clone(),
-                shared.raft.clone(),
+                shared.node.me,
+                shared.node.controller_task.clone(),
+                shared.node.raft.clone(),
             ),
-            peers: shared.peers.clone(),
+            peers: shared.node.peers.clone(),
         }
     }
 
@@ -288,7 +288,7 @@ async fn execute_drill(
     let PreparedDrill { scenario, spec, ip, api, .. } = prepared;
     let port = ip.probe_port().unwrap_or(80);
     let probes = HttpProbes::start(dial.resolve(SocketAddr::new(ip.address, port)));
-    let drill_context = DrillContext { drill, me: format!("node {}", shared.me), spec, ip };
+    let drill_context = DrillContext { drill, me: format!("node {}", shared.node.me), spec, ip };
     let listener = messages.clone();
     let mut listen = move |progress: LiveDrillProgress| {
         let progress = progress_to_pb(progress);
@@ -300,7 +300,9 @@ async fn execute_drill(
     let LiveDrillResult { outcome, report } = finished;
     tracing::info!(%drill, outcome = outcome.as_str(), broken = %report.broken.join("; "), "drill has ended");
     let ended = match random_request() {
-        Ok(request) => EndedDrill { drill, runner: shared.me, outcome, summary: summary(&report), request },
+        Ok(request) => {
+            EndedDrill { drill, runner: shared.node.me, outcome, summary: summary(&report), request }
+        }
         Err(error) => return drop(messages.send(Err(error)).await),
     };
     if let Err(error) = to_leader.end(&ended, END_MAX).await {
@@ -315,9 +317,9 @@ async fn execute_drill(
 
 /// Waits briefly for the drill's record to appear in this node's state.
 async fn wait_for_record(shared: &NodeShared, ended: &EndedDrill) -> Option<v1::Drill> {
-    let (_, mut changes) = shared.raft.subscribe();
+    let (_, mut changes) = shared.node.raft.subscribe();
     let known = || {
-        let state = shared.raft.state();
+        let state = shared.node.raft.state();
         let record = state.drills.iter().find(|record| record.id == ended.drill)?;
         Some(drill_record_to_pb(&state, record, true))
     };

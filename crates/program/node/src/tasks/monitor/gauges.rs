@@ -13,10 +13,10 @@ use twinsite_proxy::{Descriptors, MetricsPage};
 use twinsite_rooms::StoreStatus;
 
 pub(super) fn write(page: &mut MetricsPage, shared: &NodeShared, headline: Option<&v1::Headline>) {
-    let state = shared.raft.state();
-    let leads = shared.raft.status().borrow().is_leader;
+    let state = shared.node.raft.state();
+    let leads = shared.node.raft.status().borrow().is_leader;
     if let Some(spec) = &state.spec
-        && let Some(me) = spec.node(shared.me)
+        && let Some(me) = spec.node(shared.node.me)
     {
         let kind = match me.kind {
             NodeKind::Proxy => "proxy",
@@ -34,7 +34,7 @@ pub(super) fn write(page: &mut MetricsPage, shared: &NodeShared, headline: Optio
         page.line("twinsite_node_info", &labels, 1);
     }
     page.gauge("twinsite_leads", u64::from(leads));
-    let quorum = shared.quorum.is_known::<TokioRuntime>(&timing(&shared.raft));
+    let quorum = shared.node.quorum.is_known::<TokioRuntime>(&timing(&shared.node.raft));
     page.gauge("twinsite_quorum_known", u64::from(quorum));
     let store = matches!(*shared.sessions.store_status().borrow(), StoreStatus::Up { .. });
     page.gauge("twinsite_sessions_store_up", u64::from(store));
@@ -55,7 +55,7 @@ pub(super) fn write(page: &mut MetricsPage, shared: &NodeShared, headline: Optio
     page.gauge("twinsite_revision", state.revision.0);
 
     page.begin("twinsite_floating_ip_answers", "gauge");
-    for (ip, ip_driver) in shared.ip_driver.lock().iter() {
+    for (ip, ip_driver) in shared.node.ip_driver.lock().iter() {
         let answers = ip_driver.observe().attached.is_some();
         page.line("twinsite_floating_ip_answers", &[("ip", ip)], u64::from(answers));
     }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
+use twinsite_cluster_tasks::record_success;
 use twinsite_http_server::Limits;
 use twinsite_proxy::MetricsPage;
 
@@ -48,6 +49,7 @@ pub(crate) async fn serve(
         loop {
             tokio::time::sleep(UPKEEP_INTERVAL).await;
             recorder.run_upkeep();
+            record_success();
         }
     };
     let limits = Limits::new(CONNECTIONS_MAX, IDLE_MAX);

@@ -10,9 +10,9 @@ pub use alarm_tracker::SharedAlarmTracker;
 
 use crate::tasks::Raft;
 use crate::tasks::api::headline;
-use crate::tasks::shared::NodeShared;
+use crate::tasks::shared::{Context, NodeShared};
+use crate::tasks::task_set::TaskSet;
 use begun_moves::BegunMoves;
-use futures_util::FutureExt;
 use futures_util::future::join4;
 use host_loss::HeldMoves;
 use notification_text::Notification;
@@ -20,11 +20,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
-use tokio_util::sync::CancellationToken;
 use twinsite_api::v1::Headline;
-use twinsite_cluster_tasks::{NodeRuntime, QuorumWatch, timing};
+use twinsite_cluster_tasks::{NodeRuntime, QuorumWatch, record_success, timing};
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::{Alarm, Controller, Notice};
 use twinsite_model::{ClusterName, Event, NodeName, Outcome, State};
@@ -39,22 +37,18 @@ const ALARM_INTERVAL: Duration = Duration::from_secs(1);
 const COPY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Starts the notifier, and the heartbeat if it is configured.
-pub(crate) fn start(
-    config: &NotifyConfig,
-    shared: &Arc<NodeShared>,
-    tasks: &mut JoinSet<()>,
-    stop: &CancellationToken,
-) {
-    let (local, notices) = (local_targets(config), shared.controller_task.notices());
+pub(crate) fn start(config: &NotifyConfig, shared: &Arc<NodeShared>, tasks: &mut TaskSet) {
+    let (local, notices) = (local_targets(config), shared.node.controller_task.notices());
     let notifier = Notifier { shared: Arc::clone(shared), dispatcher: NotificationDispatcher::default() };
     let running = async move {
         let targets = voter_targets::follow(&notifier.shared, &local, &notifier.dispatcher);
         join4(targets, local.keep_addresses(), notifier.run(notices), notifier.copy_open_alarms()).await;
     };
-    tasks.spawn(stop.clone().run_until_cancelled_owned(running).map(drop).boxed());
+    tasks.optional("the notifier", running);
     if let Some(heartbeat) = config.heartbeat.clone() {
-        tasks.spawn(
-            send_heartbeats(heartbeat, shared.raft.clone(), shared.quorum.clone(), stop.clone()).boxed(),
+        tasks.optional(
+            "the heartbeat",
+            send_heartbeats(heartbeat, shared.node.raft.clone(), shared.node.quorum.clone()),
         );
     }
 }
@@ -84,7 +78,7 @@ struct Notifier {
 
 impl Notifier {
     async fn run(&self, mut notices: broadcast::Receiver<Notice>) {
-        let raft = &self.shared.raft;
+        let raft = &self.shared.node.raft;
         let (_, mut changes) = raft.subscribe();
         let mut ticks = interval(ALARM_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -92,6 +86,7 @@ impl Notifier {
         let mut raised = Vec::new();
         let (mut moves, mut held) = (BegunMoves::default(), HeldMoves::default());
         loop {
+            record_success();
             tokio::select! {
                 biased;
                 _ = ticks.tick() => self.compare_alarms(std::mem::take(&mut raised), &mut held).await,
@@ -122,7 +117,8 @@ impl Notifier {
         if self.dispatcher.is_idle() {
             return;
         }
-        let NodeShared { raft, controller_task, quorum, alarm_tracker, .. } = &*self.shared;
+        let (Context { raft, controller_task, quorum, .. }, alarm_tracker) =
+            (&*self.shared.node, &self.shared.alarm_tracker);
         let read = |controller: &Controller| (controller.term(), controller.alarms());
         let Ok((term, active)) = controller_task.inspect(read).await else { return };
         let headline = headline::of_leader(&self.shared).await;
@@ -135,7 +131,7 @@ impl Notifier {
         }
         let is_announced = tracker.has_raised(notification_text::HOSTS_MISSING);
         let (active, moves) =
-            held.combine(&alarms, &state, &self.shared.reachable_nodes(), is_announced, now);
+            held.combine(&alarms, &state, &self.shared.node.reachable_nodes(), is_announced, now);
         for message in moves.into_iter().filter_map(|it| self.message(&state, it, headline.as_ref())) {
             self.dispatcher.send(&message);
         }
@@ -149,7 +145,8 @@ impl Notifier {
 
     /// Exchanges the open alarms with the leader while this node follows. Never returns.
     async fn copy_open_alarms(&self) {
-        let NodeShared { me, raft, peers, alarm_tracker, .. } = &*self.shared;
+        let (Context { me, raft, peers, .. }, alarm_tracker) =
+            (&*self.shared.node, &self.shared.alarm_tracker);
         let status = raft.status();
         loop {
             sleep(ALARM_INTERVAL).await;
@@ -169,7 +166,7 @@ impl Notifier {
     }
 
     async fn notice(&self, notice: &Notice) {
-        let state = self.shared.raft.state();
+        let state = self.shared.node.raft.state();
         let notification = notification_text::of_notice(notice, &|node| state.node_name(node));
         self.send(&state, notification).await;
     }
@@ -178,7 +175,7 @@ impl Notifier {
         let Event::OperationEnded { ip, operation, outcome } = event else { return };
         moves.end(ip);
         // Every node sees the same changes, so only the leader notifies.
-        if !self.shared.raft.status().borrow().is_leader {
+        if !self.shared.node.raft.status().borrow().is_leader {
             return;
         }
         let Some(ended) = state.history.iter().rev().find(|known| known.id == *operation) else { return };
@@ -222,18 +219,22 @@ impl Notifier {
 }
 
 /// Sends heartbeats while this node leads a quorum. Without such a leader they stop, which alerts the monitor.
-async fn send_heartbeats(config: HeartbeatConfig, raft: Raft, quorum: QuorumWatch, stop: CancellationToken) {
+async fn send_heartbeats(config: HeartbeatConfig, raft: Raft, quorum: QuorumWatch) {
     let mut beats = interval(config.every.0.max(Duration::from_secs(1)));
     let mut was_heard = true;
-    while stop.run_until_cancelled(beats.tick()).await.is_some() {
+    loop {
+        beats.tick().await;
         let leads = raft.status().borrow().is_leader;
         if !leads || !quorum.is_known::<TokioRuntime>(&timing(&raft)) {
             continue;
         }
-        let heard = stop.run_until_cancelled(send_heartbeat(&config)).await.unwrap_or(Ok(()));
+        let heard = send_heartbeat(&config).await;
         if let Some(error) = heard.as_ref().err().filter(|_| was_heard) {
             tracing::warn!(%error, "heartbeat failed; the external monitor does not learn that all is well");
         }
         was_heard = heard.is_ok();
+        if was_heard {
+            record_success();
+        }
     }
 }

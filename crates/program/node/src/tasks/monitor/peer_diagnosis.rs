@@ -49,23 +49,24 @@ pub(crate) async fn problem(shared: &NodeShared, loaded: &HostConfig) -> Option<
         Err(error) => return Some(error.to_string()),
     };
     let (cluster, dial) = (&loaded.spec.cluster, &loaded.node.dial);
-    let tls = credentials.peer_tls().ok().map(|tls| tls.checking(shared.raft.membership_check().clone()));
+    let tls =
+        credentials.peer_tls().ok().map(|tls| tls.checking(shared.node.raft.membership_check().clone()));
     let ways = PeerProber {
         handshake: TlsProbe::new(&credentials, cluster).ok(),
         transport: GrpcTransport::new(cluster.clone(), dial.clone(), tls),
         dial,
     };
-    let state = shared.raft.state();
+    let state = shared.node.raft.state();
     let spec = state.spec.as_deref().unwrap_or(&loaded.spec);
-    let leader = shared.raft.status().borrow().leader;
-    let mut others: Vec<_> = spec.nodes.iter().filter(|node| node.id != shared.me).collect();
+    let leader = shared.node.raft.status().borrow().leader;
+    let mut others: Vec<_> = spec.nodes.iter().filter(|node| node.id != shared.node.me).collect();
     // Probe the leader first, because it knows every member.
     others.sort_by_key(|node| Some(node.id) != leader);
     let probes = others.into_iter().take(ASKED_MAX).map(async |node| (node, ways.probe(shared, node).await));
     let answers = join_all(probes).await;
     let now = TokioRuntime::wall_now();
     let own = CertificateStatus::of(&credentials)
-        .map_or_else(Some, |own| own.problem(cluster, shared.me, now))
+        .map_or_else(Some, |own| own.problem(cluster, shared.node.me, now))
         .map(|problem| match problem {
             // A clock that is years ahead looks the same.
             CertificateProblem::Ended(_) => format!("{problem}; the clock of this host is at {}", day(now)),
@@ -88,11 +89,11 @@ impl PeerProber<'_> {
         {
             return PeerProbeResult::NoConnection(mismatch);
         }
-        if let Err(PeerError::Refused { why, .. }) = shared.peers.ping(node.id, TIMEOUT).await {
+        if let Err(PeerError::Refused { why, .. }) = shared.node.peers.ping(node.id, TIMEOUT).await {
             return PeerProbeResult::Refused(why);
         }
         let greeting = ExchangeRequest {
-            header: Some(shared.raft.header(node.id)),
+            header: Some(shared.node.raft.header(node.id)),
             body: Some(Body::Greeting(Blank {})),
         };
         let to = RaftDestination { node: node.id, address: node.peer.to_string() };

@@ -4,8 +4,6 @@
 mod self_check;
 
 use super::peer_diagnosis;
-use crate::tasks::address::paths::PathFindings;
-use crate::tasks::address::preflight::{PreflightFailures, eligible_ips};
 use crate::tasks::exclusions::{REMOVED, is_removed};
 use crate::tasks::shared::NodeShared;
 use arc_swap::ArcSwapOption;
@@ -16,10 +14,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
-use twinsite_cluster_tasks::timing;
+use twinsite_cluster_tasks::{PathFindings, PreflightFailures, record_success, timing, unable_to_serve};
 use twinsite_consensus::TokioRuntime;
-use twinsite_model::{NodeId, State};
+use twinsite_model::NodeId;
 use twinsite_node_config::config::HostConfig;
 use twinsite_node_config::service_manager;
 
@@ -72,8 +69,6 @@ impl Readiness {
 pub(crate) struct ReadinessMonitor {
     /// State shared by the node's tasks.
     pub shared: Arc<NodeShared>,
-    /// Receives the result.
-    pub readiness: Readiness,
     /// This host's local configuration.
     pub loaded: HostConfig,
     /// Obstacles that keep this node from serving its addresses.
@@ -85,10 +80,9 @@ pub(crate) struct ReadinessMonitor {
 }
 
 impl ReadinessMonitor {
-    /// Repeats the checks until cancelled. The task only informs, so the node keeps running without it.
-    pub(crate) async fn run(self, stop: CancellationToken) {
-        let checks = join(self.check_readiness(), self_check::run(&self.shared, &self.loaded.node));
-        stop.run_until_cancelled(checks).await;
+    /// Repeats the checks. Never returns.
+    pub(crate) async fn run(self) {
+        join(self.check_readiness(), self_check::run(&self.shared, &self.loaded.node)).await;
     }
 
     async fn check_readiness(&self) {
@@ -101,18 +95,19 @@ impl ReadinessMonitor {
                 isolated = peer_diagnosis::problem(&self.shared, &self.loaded).await;
                 doubt.record_result(isolated.is_none(), Instant::now());
             }
-            let state = self.shared.raft.state();
+            let state = self.shared.node.raft.state();
             let unable = || {
                 let mut obstacles = PreflightFailures::clone(&self.obstacles.borrow());
                 obstacles.extend(self.paths.borrow().certain_faults());
-                unable_to_serve(&state, self.shared.me, &obstacles)
+                unable_to_serve(&state, self.shared.node.me, &obstacles)
             };
             let removed = is_removed(&self.shared).then(|| REMOVED.to_owned());
-            let recorded = state.nodes.get(&self.shared.me).map(|known| known.incarnation);
-            let restored = (recorded > Some(self.shared.incarnation)).then(|| RESTORED.to_owned());
+            let recorded = state.nodes.get(&self.shared.node.me).map(|known| known.incarnation);
+            let restored = (recorded > Some(self.shared.node.incarnation)).then(|| RESTORED.to_owned());
             let problem = removed.or_else(|| isolated.clone()).or(restored).or_else(unable);
-            self.readiness.set_problem(problem.clone());
+            self.shared.readiness.set_problem(problem.clone());
             report.publish(&self.about, problem, now);
+            record_success();
             tokio::time::sleep(LOOK_EVERY).await;
         }
     }
@@ -120,10 +115,10 @@ impl ReadinessMonitor {
     /// Whether this node reaches a peer, knows of a quorum and has the committed specification.
     fn is_in_touch(&self) -> bool {
         let shared = &self.shared;
-        let heard: BTreeSet<NodeId> = shared.peers_heard.lock().clone();
-        let quorum = shared.quorum.is_known::<TokioRuntime>(&timing(&shared.raft));
-        let is_alone = shared.raft.status().borrow().members.len() == 1;
-        quorum && (is_alone || !heard.is_empty()) && shared.raft.state().spec.is_some()
+        let heard: BTreeSet<NodeId> = shared.node.peers_heard.lock().clone();
+        let quorum = shared.node.quorum.is_known::<TokioRuntime>(&timing(&shared.node.raft));
+        let is_alone = shared.node.raft.status().borrow().members.len() == 1;
+        quorum && (is_alone || !heard.is_empty()) && shared.node.raft.state().spec.is_some()
     }
 }
 
@@ -156,17 +151,6 @@ impl DiagnosisSchedule {
         }
         self.asked_at = Some(now);
     }
-}
-
-/// Returns why a node could serve none of the addresses that it may own. `None` if it could serve one, or may own none.
-pub(crate) fn unable_to_serve(state: &State, me: NodeId, obstacles: &PreflightFailures) -> Option<String> {
-    let spec = state.spec.as_ref()?;
-    let mut first = None;
-    for ip in eligible_ips(spec, me) {
-        let why = obstacles.get(&ip.name)?;
-        first.get_or_insert_with(|| format!("{} could not be served here: {why}", ip.name));
-    }
-    first
 }
 
 /// Status last reported to systemd and the journal.
@@ -231,24 +215,6 @@ mod tests {
         assert!(!doubt.is_due(true, later));
         assert!(!doubt.is_due(false, later));
         assert!(doubt.is_due(false, later + ALONE_MAX));
-    }
-
-    #[test]
-    fn one_address_that_could_be_served_is_enough() {
-        let spec = include_str!("../../../../../../deploy/example/cluster.toml");
-        let mut spec = twinsite_model::spec::from_toml(spec).unwrap();
-        let mut second = spec.floating_ips[0].clone();
-        second.name = "second".parse().unwrap();
-        let names = [spec.floating_ips[0].name.clone(), second.name.clone()];
-        spec.floating_ips = vec![spec.floating_ips[0].clone(), second];
-        let me = spec.candidates(&spec.floating_ips[0]).next().unwrap().id;
-        let state = State { spec: Some(Arc::new(spec)), ..State::default() };
-        let why = "port 80 is taken".to_owned();
-        let mut obstacles = PreflightFailures::from([(names[0].clone(), why.clone())]);
-        assert_eq!(unable_to_serve(&state, me, &obstacles), None);
-        obstacles.insert(names[1].clone(), why);
-        assert!(unable_to_serve(&state, me, &obstacles).is_some_and(|reason| reason.contains("port 80")));
-        assert_eq!(unable_to_serve(&state, NodeId(99), &obstacles), None, "it may own none");
     }
 
     #[test]

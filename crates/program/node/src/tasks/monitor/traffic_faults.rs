@@ -6,7 +6,7 @@ use crate::tasks::shared::NodeShared;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval};
-use tokio_util::sync::CancellationToken;
+use twinsite_cluster_tasks::record_success;
 use twinsite_controller::FaultKind;
 use twinsite_proxy::Proxy;
 
@@ -17,20 +17,22 @@ const SHORTAGE_HOLD: Duration = Duration::from_secs(10);
 const NO_PORTS: &str = "connections to upstreams find no free port; \
                         find the ports' users with `ss -tanp`, or widen net.ipv4.ip_local_port_range";
 
-/// Keeps the faults `Requests` and `Ports` up to date until cancelled.
-pub(crate) async fn run(shared: Arc<NodeShared>, proxy: Proxy, stop: CancellationToken) {
+/// Keeps the faults `Requests` and `Ports` up to date. Never returns.
+pub(crate) async fn run(shared: Arc<NodeShared>, proxy: Proxy) {
     let mut reviews = interval(REVIEW_INTERVAL);
     reviews.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut shortages, mut short_until) = (0, Instant::now());
-    while stop.run_until_cancelled(reviews.tick()).await.is_some() {
-        shared.faults.set(FaultKind::Requests, proxy.review_requests());
-        shared.faults.set(FaultKind::Overload, proxy.overload());
+    loop {
+        record_success();
+        reviews.tick().await;
+        shared.node.faults.set(FaultKind::Requests, proxy.review_requests());
+        shared.node.faults.set(FaultKind::Overload, proxy.overload());
         shared.probes.show_ejected(proxy.ejected());
         // Probes find the shortage on a standby too.
         let count = proxy.port_shortages() + shared.probes.port_shortages();
         if std::mem::replace(&mut shortages, count) != count {
             short_until = Instant::now() + SHORTAGE_HOLD;
         }
-        shared.faults.set(FaultKind::Ports, (Instant::now() < short_until).then(|| NO_PORTS.to_owned()));
+        shared.node.faults.set(FaultKind::Ports, (Instant::now() < short_until).then(|| NO_PORTS.to_owned()));
     }
 }

@@ -44,14 +44,13 @@ impl Predecessor {
         ended: CancellationToken,
     ) -> impl Future<Output = Result<(), NodeError>> + use<> {
         if let Some(host) = &shared.relay {
-            host.relay.retire();
-            close_rooms_without_media(&host.proxy, &state, shared.me);
+            close_rooms_without_media(&host.proxy, &state, shared.node.me);
         }
         let caller = {
             let _entered = runtime.enter();
             caller.register_here().ok()
         };
-        let guarded = shared.guard.as_ref().map(|_| shared.incarnation);
+        let guarded = shared.guard.as_ref().map(|_| shared.node.incarnation);
         let this = Self { host: shared.relay.clone(), guarded, data, program };
         async move {
             tokio::spawn(stay_guarded(this.data.clone(), this.guarded));

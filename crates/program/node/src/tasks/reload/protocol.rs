@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
+use twinsite_cluster_tasks::TaskStatus;
 use twinsite_model::{RoomKey, UpstreamName};
 use twinsite_proxy::TunnelPlace;
 
@@ -25,6 +26,7 @@ pub(super) enum Request {
         connections: u32,
         tunnels: Vec<(Place, u32)>,
     },
+    Tasks,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -34,6 +36,7 @@ pub(super) enum Response {
     /// The problem, its effect and the remedy.
     Failed(String),
     Close(Vec<Place>),
+    Tasks(Vec<TaskStatus>),
 }
 
 /// An upstream, and the hash of a room.

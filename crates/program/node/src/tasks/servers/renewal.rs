@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
-use twinsite_cluster_tasks::Supervisor;
+use twinsite_cluster_tasks::{Supervisor, record_success};
 use twinsite_consensus::grpc::{GrpcTransport, TlsError};
 use twinsite_consensus::{
     RaftDestination, RaftTrafficClass, SnapshotTransfer, Transport, TransportError, pb,
@@ -70,9 +70,9 @@ pub(crate) fn start(
     stop: &CancellationToken,
 ) {
     let following = follow(credentials.clone(), peers.clone(), Some(transport), stop.clone());
-    tokio::spawn(supervisor.permanent("connections with the renewed certificate", following));
+    tokio::spawn(supervisor.permanent("the renewal of peer connections", following));
     let looking = credentials.clone().follow_files(stop.clone());
-    tokio::spawn(supervisor.permanent("certificate files", looking));
+    tokio::spawn(supervisor.permanent("the watch of the certificate files", looking));
 }
 
 /// Returns the peer client of a process without the consensus. It follows the certificate and the exclusions of its node.
@@ -105,6 +105,7 @@ async fn follow(
                 now.store(Arc::new(GrpcTransport::new(cluster.clone(), dial.clone(), Some(tls.clone()))));
             }
             peers.renew_certificate(tls);
+            record_success();
         }
     }
     stop.cancelled().await;

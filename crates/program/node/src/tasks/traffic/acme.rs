@@ -6,29 +6,24 @@ mod link;
 
 use crate::tasks::proposer;
 use crate::tasks::shared::NodeShared;
-use futures_util::FutureExt;
+use crate::tasks::task_set::TaskSet;
 use keys::{CHECK_INTERVAL, serving_nodes};
 use link::NodeLink;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
 use twinsite_acme::CertificateIssuer;
+use twinsite_cluster_tasks::record_success;
 use twinsite_model::acme::{AcmeCommand, HostNames, choose_issuer};
 use twinsite_model::spec::AcmeSpec;
 use twinsite_model::{Command, Event, Format};
 
 /// Starts the tasks.
-pub(crate) fn start(shared: &Arc<NodeShared>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
-    let mut spawn = |name, task| {
-        let task = stop.clone().run_until_cancelled_owned(task).map(drop);
-        tasks.spawn(shared.supervisor.permanent(name, task));
-    };
-    spawn("the appointment of the certificate issuer", appoint_issuer(Arc::clone(shared)).boxed());
+pub(in crate::tasks) fn start(shared: &Arc<NodeShared>, tasks: &mut TaskSet) {
+    tasks.vital("the appointment of the certificate issuer", appoint_issuer(Arc::clone(shared)));
     if shared.proxy.is_some() {
-        spawn("the certificate issuer", issue(Arc::clone(shared)).boxed());
-        spawn("the replication of private keys", keys::replicate(Arc::clone(shared)).boxed());
+        tasks.vital("the certificate issuer", issue(Arc::clone(shared)));
+        tasks.vital("the replication of private keys", keys::replicate(Arc::clone(shared)));
     }
 }
 
@@ -49,15 +44,16 @@ pub(crate) fn report(events: &[Event]) {
 
 async fn appoint_issuer(shared: Arc<NodeShared>) {
     loop {
+        record_success();
         sleep(CHECK_INTERVAL).await;
-        let state = shared.raft.state();
+        let state = shared.node.raft.state();
         let is_in_use =
             state.format >= Format::WEB && state.spec.as_ref().is_some_and(|spec| spec.acme.is_some());
-        if !is_in_use || !shared.raft.status().borrow().is_leader {
+        if !is_in_use || !shared.node.raft.status().borrow().is_leader {
             continue;
         }
         let reachable: Vec<_> =
-            serving_nodes(&state).intersection(&shared.reachable_nodes()).copied().collect();
+            serving_nodes(&state).intersection(&shared.node.reachable_nodes()).copied().collect();
         if let Some(node) =
             choose_issuer(&state.acme, &reachable).filter(|node| Some(*node) != state.acme.issuer)
         {
@@ -71,8 +67,8 @@ async fn appoint_issuer(shared: Arc<NodeShared>) {
 
 /// Returns the issuer's work, if this node is the issuer.
 fn assignment(shared: &NodeShared) -> Option<(AcmeSpec, BTreeSet<HostNames>)> {
-    let state = shared.raft.state();
-    let spec = state.spec.as_ref().filter(|_| state.acme.issuer == Some(shared.me))?;
+    let state = shared.node.raft.state();
+    let spec = state.spec.as_ref().filter(|_| state.acme.issuer == Some(shared.node.me))?;
     Some((spec.acme.clone()?, spec.acme_certificates()))
 }
 
@@ -82,6 +78,7 @@ async fn issue(shared: Arc<NodeShared>) {
         let current = assignment(&shared);
         let changed = async {
             while assignment(&shared) == current {
+                record_success();
                 sleep(CHECK_INTERVAL).await;
             }
         };

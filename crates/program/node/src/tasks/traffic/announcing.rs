@@ -1,18 +1,18 @@
 //! Delivers `announcedIp` to this site's meeting instances, and reads it back. `twinsite-cluster-tasks` decides the
 //! value and the timing.
 
-use crate::tasks::monitor::observe::outside_view;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
-use tokio::sync::{Notify, watch};
+use std::time::Duration;
+use tokio::sync::watch;
 use twinsite_announce::{AnnounceEndpoint, Announcement, Announcer, InstanceReport, ReconcileResult};
-use twinsite_cluster_tasks::{ExternalProbes, InstanceClient};
+use twinsite_cluster_tasks::InstanceClient;
 use twinsite_connector::ConnectTarget;
-use twinsite_controller::OutsideView;
-use twinsite_health::{AnnouncedPage, AnnouncementPoller, ExternalProbeResults};
-use twinsite_model::{ClusterName, ClusterSpec, FloatingIpName, UpstreamName};
+use twinsite_health::{AnnouncedPage, AnnouncementPoller};
+use twinsite_model::{ClusterSpec, UpstreamName};
+use twinsite_node_config::config::HostConfig;
 
 /// Host names that sites announce instead of their addresses.
 #[derive(Debug, Clone, Default)]
@@ -42,8 +42,6 @@ impl AnnouncedNames {
 /// Handle for delivering announced addresses.
 #[derive(Clone)]
 pub(crate) struct AnnouncementHandle {
-    /// Notified of changes that may require a new announcement.
-    pub again: Arc<Notify>,
     /// The endpoint at which instances fetch their address and report the one in use.
     pub endpoint: AnnounceEndpoint,
     names: AnnouncedNames,
@@ -52,11 +50,15 @@ pub(crate) struct AnnouncementHandle {
 }
 
 impl AnnouncementHandle {
-    /// Creates the handle for the instances in this node's configuration.
-    pub(crate) fn new(read_back: Arc<AnnouncementPoller>, instances: Vec<UpstreamName>) -> Self {
+    /// Starts reading back the instances in this node's configuration.
+    pub(crate) fn start(loaded: &HostConfig) -> Self {
+        let interval =
+            (loaded.spec.timing().lease / 2).clamp(Duration::from_millis(100), Duration::from_secs(1));
+        let read_back = Arc::new(AnnouncementPoller::start(loaded.node.dial.clone(), interval));
+        let instances: BTreeSet<_> =
+            loaded.node.instances.iter().map(|instance| instance.upstream.clone()).collect();
         let endpoint = AnnounceEndpoint::new(instances.iter().cloned());
-        let (again, names) = (Arc::default(), AnnouncedNames::default());
-        Self { again, endpoint, names, read_back, instances: Arc::new(instances.into_iter().collect()) }
+        Self { endpoint, names: AnnouncedNames::default(), read_back, instances: Arc::new(instances) }
     }
 
     /// Applies a new specification.
@@ -144,21 +146,5 @@ impl InstanceClient for AnnouncementFiles {
 
     fn read_soon(&self) {
         self.announced.read_back.read_soon();
-    }
-}
-
-/// Results of this node's external probes.
-pub(crate) struct ExternalProbeReceiver(pub watch::Receiver<ExternalProbeResults>);
-
-impl ExternalProbes for ExternalProbeReceiver {
-    fn answers(&mut self, cluster: &ClusterName) -> BTreeMap<FloatingIpName, OutsideView> {
-        let answers = self.0.borrow_and_update();
-        answers.iter().map(|(ip, answer)| (ip.clone(), outside_view(answer.for_cluster(cluster)))).collect()
-    }
-
-    async fn changed(&mut self) {
-        if self.0.changed().await.is_err() {
-            std::future::pending::<()>().await; // the probes have stopped, so the node is shutting down
-        }
     }
 }

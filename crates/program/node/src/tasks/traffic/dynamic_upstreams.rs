@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
-use tokio_util::sync::CancellationToken;
+use twinsite_cluster_tasks::record_success;
 use twinsite_model::spec::{DYNAMIC_ADDRESSES_MAX, NodeSpec, UpstreamSpec};
 use twinsite_model::{ClusterSpec, Command, Format, NodeId, State, UpstreamName};
 
@@ -21,35 +21,33 @@ const MISSES_MAX: u32 = 3;
 /// The number of consecutive lookups that lacked each agreed address.
 type Misses = BTreeMap<IpAddr, u32>;
 
-/// Keeps the addresses current until cancelled.
-pub(crate) async fn run(shared: Arc<NodeShared>, stop: CancellationToken) {
+/// Keeps the addresses current. Never returns.
+pub(crate) async fn run(shared: Arc<NodeShared>) {
     let mut misses: BTreeMap<UpstreamName, Misses> = BTreeMap::new();
     let (mut lookups, mut running) = (FuturesUnordered::new(), BTreeSet::new());
     let mut ticks = interval(LOOKUP_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // The name and the address of each upstream that this node resolves.
     let mut mine = BTreeMap::new();
-    let resolving = async {
-        loop {
-            tokio::select! {
-                _ = ticks.tick() => {
-                    mine = assigned(&shared.raft.state(), &shared);
-                    misses.retain(|name, _| mine.contains_key(name));
-                    let due = mine.iter().filter(|(name, _)| running.insert((*name).clone()));
-                    lookups.extend(due.map(|(name, address)| look_up(name.clone(), address.clone())));
-                }
-                Some((upstream, address, found)) = lookups.next() => {
-                    running.remove(&upstream);
-                    // The specification may have changed during the lookup.
-                    if mine.get(&upstream) == Some(&address) {
-                        let misses = misses.entry(upstream.clone()).or_default();
-                        update(&shared, upstream, found, misses).await;
-                    }
+    loop {
+        record_success();
+        tokio::select! {
+            _ = ticks.tick() => {
+                mine = assigned(&shared.node.raft.state(), &shared);
+                misses.retain(|name, _| mine.contains_key(name));
+                let due = mine.iter().filter(|(name, _)| running.insert((*name).clone()));
+                lookups.extend(due.map(|(name, address)| look_up(name.clone(), address.clone())));
+            }
+            Some((upstream, address, found)) = lookups.next() => {
+                running.remove(&upstream);
+                // The specification may have changed during the lookup.
+                if mine.get(&upstream) == Some(&address) {
+                    let misses = misses.entry(upstream.clone()).or_default();
+                    update(&shared, upstream, found, misses).await;
                 }
             }
         }
-    };
-    stop.run_until_cancelled(resolving).await;
+    }
 }
 
 /// Returns the dynamic upstreams that this node resolves, each with its `host:port`.
@@ -57,19 +55,19 @@ fn assigned(state: &State, shared: &NodeShared) -> BTreeMap<UpstreamName, String
     let Some(spec) = state.spec_as_written().filter(|_| state.format >= Format::WEB) else {
         return BTreeMap::new();
     };
-    let reachable = shared.reachable_nodes();
-    let is_mine = |it: &&UpstreamSpec| it.dynamic && resolver(spec, it, &reachable) == Some(shared.me);
+    let reachable = shared.node.reachable_nodes();
+    let is_mine = |it: &&UpstreamSpec| it.dynamic && resolver(spec, it, &reachable) == Some(shared.node.me);
     spec.upstreams.iter().filter(is_mine).map(|it| (it.name.clone(), it.address.clone())).collect()
 }
 
 /// Commits the addresses of an upstream, if a lookup has changed them.
 async fn update(shared: &NodeShared, upstream: UpstreamName, found: BTreeSet<IpAddr>, misses: &mut Misses) {
-    let agreed = shared.raft.state().resolved.get(&upstream).cloned().unwrap_or_default();
+    let agreed = shared.node.raft.state().resolved.get(&upstream).cloned().unwrap_or_default();
     let count = found.len();
     let addresses = merge(&agreed, found, misses);
     if addresses != agreed {
         if count > DYNAMIC_ADDRESSES_MAX {
-            let state = shared.raft.state();
+            let state = shared.node.raft.state();
             let host =
                 state.spec_as_written().and_then(|spec| spec.upstream(&upstream)).map(|it| &*it.address);
             tracing::warn!(%upstream, host, count, "only {DYNAMIC_ADDRESSES_MAX} addresses get traffic; spread them over several names");

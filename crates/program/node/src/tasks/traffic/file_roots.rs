@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
+use twinsite_cluster_tasks::record_success;
 use twinsite_controller::FaultKind;
 
 /// Time between two checks.
@@ -16,19 +16,17 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Time after which a file system counts as hung.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Keeps the fault `Files` up to date until cancelled.
-pub(crate) async fn run(shared: Arc<NodeShared>, stop: CancellationToken) {
-    let checking = async {
-        let mut checker = RootChecker { open: open_directory, timeout: CHECK_TIMEOUT, hung: None };
-        loop {
-            let spec = shared.raft.state().spec.clone();
-            let routes = spec.iter().flat_map(|spec| &spec.routes);
-            let roots = routes.filter_map(|route| Some(route.files.as_ref()?.root.as_path())).collect();
-            shared.faults.set(FaultKind::Files, checker.first_fault(&roots).await);
-            sleep(CHECK_INTERVAL).await;
-        }
-    };
-    stop.run_until_cancelled(checking).await;
+/// Keeps the fault `Files` up to date. Never returns.
+pub(crate) async fn run(shared: Arc<NodeShared>) {
+    let mut checker = RootChecker { open: open_directory, timeout: CHECK_TIMEOUT, hung: None };
+    loop {
+        record_success();
+        let spec = shared.node.raft.state().spec.clone();
+        let routes = spec.iter().flat_map(|spec| &spec.routes);
+        let roots = routes.filter_map(|route| Some(route.files.as_ref()?.root.as_path())).collect();
+        shared.node.faults.set(FaultKind::Files, checker.first_fault(&roots).await);
+        sleep(CHECK_INTERVAL).await;
+    }
 }
 
 /// Succeeds if files below a directory can be looked up. The proxy needs no right to list it. It blocks.

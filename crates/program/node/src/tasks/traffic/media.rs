@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
+use twinsite_cluster_tasks::{Arrival, Arrivals, record_success};
 use twinsite_controller::MediaView;
 use twinsite_controller::report::REPORT_MEDIA_MAX;
 use twinsite_floating_ip::{ForwardedAddress, ForwardingError, forward_media, packets_are_not_forwarded};
@@ -16,7 +17,8 @@ use twinsite_health::{MediaAnswer, MediaAnswers, MediaProbes, MediaTarget, stale
 use twinsite_model::spec::{
     AnnounceMode, FloatingIpSpec, MediaPlan, NodeSpec, ProviderKind, SiteSpec, UpstreamSpec,
 };
-use twinsite_model::{ClusterSpec, FloatingIpName, SiteName, State, Step, UpstreamName};
+use twinsite_model::state::shared_map::changed_keys;
+use twinsite_model::{ClusterSpec, FloatingIpName, SiteName, State, UpstreamName};
 use twinsite_proxy::Proxy;
 
 /// Interval at which this host's forwarding rules are reconciled.
@@ -103,19 +105,17 @@ impl MediaForwarder {
         self.probes.answers()
     }
 
-    /// Reconciles this host's rules until cancelled.
-    pub(crate) async fn run(self, stop: CancellationToken) {
+    /// Reconciles this host's rules. Never returns.
+    pub(crate) async fn run(self) {
         if self.site.is_none() {
-            return stop.cancelled().await;
+            return std::future::pending().await;
         }
         loop {
             self.reconcile().await;
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => return,
-                () = self.again.notified() => {}
-                () = tokio::time::sleep(COMPARE_EVERY) => {}
+            if self.wanted.lock().failure.is_none() {
+                record_success();
             }
+            let _elapsed = tokio::time::timeout(COMPARE_EVERY, self.again.notified()).await;
         }
     }
 
@@ -208,21 +208,28 @@ pub(crate) struct RoomReconnector {
 }
 
 impl RoomReconnector {
-    /// Records the current announcements as the baseline. Earlier changes need no action.
-    pub(crate) fn begin(&mut self, state: &State) {
-        self.announced.clear();
-        for (upstream, record) in &state.announced {
-            self.record(upstream, record.address);
+    /// Reconnects the rooms of each instance whose announcement differs from that of the last pass.
+    pub(crate) fn follow(
+        &mut self,
+        before: &State,
+        state: &State,
+        arrivals: &Arrivals,
+        proxy: Option<&Proxy>,
+    ) {
+        self.follow_moves(state, arrivals);
+        for upstream in changed_keys(&before.announced, &state.announced) {
+            if let Some(record) = state.announced.get(upstream) {
+                self.announced(state, upstream, record.address, proxy);
+            }
         }
     }
 
     /// Tracks the routed addresses whose new route has not been observed yet.
-    pub(crate) fn follow_moves(&mut self, state: &State) {
+    fn follow_moves(&mut self, state: &State, arrivals: &Arrivals) {
         let is_moving = |ip: &&FloatingIpSpec| {
             let operation = state.floating_ips.get(&ip.name).and_then(|entry| entry.operation.as_ref());
-            ip.provider.is_routed()
-                && operation
-                    .is_some_and(|it| it.step(Step::Observe).is_none_or(|step| step.finished.is_none()))
+            let is_unassigned = operation.is_some_and(|operation| operation.token.is_none());
+            ip.provider.is_routed() && (is_unassigned || arrivals.of(&ip.name) == Arrival::Pending)
         };
         let mut ended = std::mem::take(&mut self.moving);
         for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips).filter(is_moving) {
@@ -253,13 +260,7 @@ impl RoomReconnector {
     }
 
     /// Closes the tunnels of the affected rooms, one room at a time. Clients treat it as a network error and reconnect.
-    pub(crate) fn announced(
-        &mut self,
-        state: &State,
-        upstream: &UpstreamName,
-        address: IpAddr,
-        proxy: Option<&Proxy>,
-    ) {
+    fn announced(&mut self, state: &State, upstream: &UpstreamName, address: IpAddr, proxy: Option<&Proxy>) {
         let move_ended = self.announced.get(upstream).and_then(|before| self.moving.get(before)).cloned();
         let is_stale = self.is_stale(state, upstream, address);
         let Some(proxy) = proxy.filter(|_| is_stale) else { return };

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
-use tokio_util::sync::CancellationToken;
+use twinsite_cluster_tasks::record_success;
 use twinsite_health::{HealthStatuses, UpstreamProbes};
 use twinsite_model::state::shared_map::changed_keys;
 use twinsite_model::{RoomKey, UpstreamName};
@@ -18,13 +18,8 @@ const LIVE_EVERY: Duration = Duration::from_secs(1);
 /// Time between two reviews of the unhealthy upstreams.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Exchanges the evidence in both directions until cancelled.
-pub(crate) async fn run(
-    proxy: Proxy,
-    probes: Arc<UpstreamProbes>,
-    sessions: Sessions,
-    stop: CancellationToken,
-) {
+/// Exchanges the evidence in both directions. Never returns.
+pub(crate) async fn run(proxy: Proxy, probes: Arc<UpstreamProbes>, sessions: Sessions) {
     let mut rooms = sessions.subscribe();
     let mut failures = proxy.upstream_failures();
     let mut live = tokio::time::interval(LIVE_EVERY);
@@ -32,8 +27,8 @@ pub(crate) async fn run(
     reviews.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut reviewed = HealthStatuses::new();
     loop {
+        record_success();
         tokio::select! {
-            () = stop.cancelled() => return,
             failed = failures.recv() => match failed {
                 Ok(upstream) => probes.suspect(&upstream),
                 Err(RecvError::Lagged(_)) => {} // the regular probes will detect the failures

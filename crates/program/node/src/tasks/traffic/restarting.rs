@@ -13,7 +13,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use twinsite_announce::{AnnounceEndpoint, Instance, next_to_restart};
-use twinsite_cluster_tasks::NodeRuntime;
+use twinsite_cluster_tasks::{NodeRuntime, record_success};
 use twinsite_connector::{ConnectTarget, Connector, Purpose};
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::dial::DialMap;
@@ -102,6 +102,7 @@ impl InstanceRestarter {
         let mut passed_over = BTreeSet::new();
         while stop.run_until_cancelled(looks.tick()).await.is_some() {
             let Some(wrong) = stop.run_until_cancelled(self.outdated_instances()).await else { return };
+            record_success();
             let next = self.next(&self.raft.state(), &wrong, &passed_over);
             if turn.as_ref().map(|(upstream, _)| upstream) != next.as_ref() {
                 turn = next.map(|upstream| (upstream, Instant::now()));

@@ -1,10 +1,10 @@
 //! The leader rotates the key of TLS session tickets in time. The secret is replicated, so that every node
 //! can read the tickets of all others.
 
-use crate::tasks::shared::NodeShared;
+use crate::tasks::shared::{Context, NodeShared};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio_util::sync::CancellationToken;
+use twinsite_cluster_tasks::record_success;
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::state::ticket_keys;
 use twinsite_model::{Command, Effect, Format, Proposal, State, TicketSecret, WallTime};
@@ -12,11 +12,13 @@ use twinsite_model::{Command, Effect, Format, Proposal, State, TicketSecret, Wal
 /// Interval for checking whether a rotation is due.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Rotates the key whenever it is due, until cancelled.
-pub(in crate::tasks) async fn rotate(shared: Arc<NodeShared>, stop: CancellationToken) {
-    let NodeShared { raft, controller_task, credentials, .. } = &*shared;
+/// Rotates the key whenever it is due,. Never returns.
+pub(in crate::tasks) async fn rotate(shared: Arc<NodeShared>) {
+    let (Context { raft, controller_task, .. }, credentials) = (&*shared.node, &shared.credentials);
     let mut looks = tokio::time::interval(LOOK_EVERY);
-    while stop.run_until_cancelled(looks.tick()).await.is_some() {
+    loop {
+        record_success();
+        looks.tick().await;
         if !raft.status().borrow().is_leader {
             continue;
         }

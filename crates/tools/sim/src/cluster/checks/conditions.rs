@@ -5,8 +5,9 @@ use crate::clock::nanos;
 use crate::cluster::faults::obstacles::Obstacle;
 use crate::cluster::pending::FaultRepair;
 use crate::cluster::run_seed::SimulationRun;
-use crate::runtime::Executor;
-use twinsite_model::{FloatingIpName, Format, NodeId, Reason};
+use crate::runtime::{Executor, Raft};
+use std::sync::Arc;
+use twinsite_model::Format;
 
 /// Returns the set of node indexes whose value is true. It omits the edge nodes, which follow the voters.
 fn node_set(holds: impl IntoIterator<Item = bool>) -> NodeSet {
@@ -21,36 +22,23 @@ impl SimulationRun {
         self.liveness.note(self.condition(), now);
         let known_to_all = now.saturating_sub(nanos(self.plan.spec.timing().lease));
         let expected = self.oracle.reached_by(known_to_all);
-        let has_applied =
-            |raft: &crate::runtime::Raft| (raft.generation(), raft.state().revision) >= expected;
+        let has_applied = |raft: &Raft| (raft.generation(), raft.state().revision) >= expected;
         let applied = node_set(self.nodes.iter().map(|node| node.peek(has_applied).unwrap_or_default()));
-        for ip in self.addresses.all() {
-            let answering = self.addresses.answers(ip).map(|(node, _)| node);
-            let routing = self.provider.routing(ip);
+        let states = self.nodes.iter().filter_map(|node| node.peek(Raft::state));
+        let state = states.max_by_key(|state| (state.generation, state.revision));
+        state.iter().for_each(|state| self.excuses.record_moves(state, now));
+        let (spec, mut in_back_off) = (Arc::clone(&self.plan.spec), 0);
+        for ip in &spec.floating_ips {
+            let answering = self.addresses.answers(&ip.name).map(|(node, _)| node);
+            let routing = self.provider.routing(&ip.name);
             let reached = answering.filter(|node| routing.is_none_or(|routing| routing.to == Some(*node)));
             let holders = node_set(self.nodes.iter().map(|node| Some(node.id) == reached));
-            if reached.is_some_and(|holder| self.may_wait(ip, holder)) {
-                self.liveness.excuse(now);
-            }
-            self.liveness.check(ip, holders, applied, now, &mut self.oracle);
+            let holder = self.nodes.iter().position(|node| Some(node.id) == reached);
+            let excuse = self.excuse(ip, holder, state.as_deref());
+            self.liveness.check(&ip.name, holders, applied, excuse, now, &mut self.oracle);
+            in_back_off += u64::from(excuse.waiting != 0);
         }
-    }
-
-    /// Whether an address may stay for a minute at a holder that does not serve. Either the back-off holds, or random faults
-    /// keep the observers from locating the fault.
-    fn may_wait(&self, ip: &FloatingIpName, holder: NodeId) -> bool {
-        let Some(node) = self.nodes.iter().find(|node| node.id == holder) else { return false };
-        let Some(obstacle) = node.kernel.obstacle().filter(|it| it.silences() && *it != Obstacle::NoCarrier)
-        else {
-            return false;
-        };
-        let has_moved = |raft: &crate::runtime::Raft| {
-            raft.state().history.iter().any(|made| {
-                made.ip == *ip && matches!(made.reason, Reason::Unreachable | Reason::SiteUnhealthy)
-            })
-        };
-        self.plan.lasting.is_none()
-            && (obstacle == Obstacle::GatewayDrops || node.peek(has_moved) == Some(true))
+        self.count("checks with a candidate in its back-off", in_back_off);
     }
 
     fn condition(&self) -> Condition {

@@ -70,7 +70,7 @@ impl SimulationRun {
         let is_watched = matches!(self.plan.lasting, Some(ClusterFault::Partial(_)));
         if oldest < now
             || !is_watched
-            || self.nodes.iter().any(|node| node.kernel.obstacle() == Some(Obstacle::Full))
+            || self.nodes.iter().any(|node| node.kernel.obstacle().is_some_and(Obstacle::is_load))
         {
             self.headlines.affected_at = now;
         }
@@ -109,14 +109,14 @@ impl SimulationRun {
             let (Some(process), Some(running)) = (node.process, node.running()) else { continue };
             let responses = Arc::clone(&self.headlines.responses);
             drop(spawn(process, async move {
-                let state = running.raft.state();
+                let state = running.context.raft.state();
                 let look = move |controller: &Controller| {
                     Some((
                         controller.summary(SimRuntime::boot_now(), SimRuntime::wall_now(), &state)?,
                         controller.alarms(),
                     ))
                 };
-                let view = running.controller_task.inspect(look).await.ok().flatten();
+                let view = running.context.controller_task.inspect(look).await.ok().flatten();
                 responses.lock().extend(view.map(|view| (now, view)));
             }));
         }

@@ -39,6 +39,28 @@ pub(crate) struct Condition {
     pub(crate) provider: bool,
 }
 
+/// The reasons that the manual accepts for a longer wait of one address. They hold at one moment.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Excuse {
+    /// An operator has paused the moves, or is moving the address.
+    pub(crate) by_operator: bool,
+    pub(crate) visibility: Visibility,
+    /// The candidates that a back-off excludes.
+    pub(crate) waiting: NodeSet,
+}
+
+/// What the nodes can know about the holder's fault.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Visibility {
+    /// The evidence points at the holder, or it has no fault.
+    #[default]
+    Located,
+    /// Probes fail, but the observer or the provider may be the cause. The address moves after a minute.
+    Unlocated,
+    /// No probe shows the fault.
+    Invisible,
+}
+
 /// Time for which a routed address waits for its crashed owner to restart.
 const RESTART: Duration = Duration::from_secs(10);
 
@@ -68,8 +90,8 @@ struct Limits {
     takeover: TrueTime,
     /// Extra time if the owner runs but clients cannot reach it.
     detection: TrueTime,
-    /// The same extra time for a provider-routed address.
-    routed_detection: TrueTime,
+    /// Extra time while the probes cannot locate the fault.
+    unlocated: TrueTime,
     /// Extra time for each node that gets the address first and cannot serve it.
     attempt: TrueTime,
     /// Extra time for a provider-routed address.
@@ -84,7 +106,7 @@ impl Limits {
         Self {
             takeover: limit(timing.takeover_limit()),
             detection: limit(timing.detection_time()),
-            routed_detection: limit(Duration::from_mins(1)),
+            unlocated: limit(Duration::from_mins(1)),
             attempt: limit(timing.attempt_limit()),
             // The cluster waits for the owner to restart, then waits out the last owner's call. Another node
             // then reads the routing, calls the provider and verifies the result.
@@ -109,8 +131,12 @@ struct Address {
     /// Nodes that may own it.
     candidates: NodeSet,
     is_routed: bool,
-    /// When an external client was last served.
+    /// When an external client was last served, or an excuse last held.
     answered: TrueTime,
+    /// Since when the holder's fault has been [`Visibility::Unlocated`].
+    unlocated_since: Option<TrueTime>,
+    /// When a back-off last excluded each candidate.
+    waited: [TrueTime; PLACES_MAX],
     /// The node that held it last.
     holder: Option<usize>,
 }
@@ -125,7 +151,7 @@ pub(crate) struct LivenessChecker {
     unable: [TrueTime; PLACES_MAX],
     /// When the provider last failed to execute calls.
     provider_failed: TrueTime,
-    /// Downtime before this time is ignored, because an operator requested a move or a pause.
+    /// Downtime before this time is ignored.
     excused: TrueTime,
     /// Number of checks that found an address unserved for longer than the takeover limit.
     pub(crate) judged: u64,
@@ -158,7 +184,17 @@ impl LivenessChecker {
         let group = |quorum, candidate| Group { quorum, candidate, is_well: false, since: 0 };
         let groups = majorities.flat_map(|quorum| (0..nodes).map(move |candidate| group(quorum, candidate)));
         let addresses = addresses.into_iter().map(|(ip, candidates, is_routed)| {
-            (ip, Address { candidates, is_routed, answered: 0, holder: None })
+            (
+                ip,
+                Address {
+                    candidates,
+                    is_routed,
+                    answered: 0,
+                    unlocated_since: None,
+                    waited: [0; PLACES_MAX],
+                    holder: None,
+                },
+            )
         });
         Self {
             limits: Limits::of(timing),
@@ -179,9 +215,9 @@ impl LivenessChecker {
 
     /// Returns the longest downtime that the rule allows. `is_running` means that the owner runs but clients cannot reach it.
     pub(crate) fn longest(&self, is_running: bool) -> TrueTime {
-        let Limits { takeover, detection, routed_detection, attempt, provider } = self.limits;
+        let Limits { takeover, detection, unlocated, attempt, provider } = self.limits;
         let routed = self.addresses.values().any(|address| address.is_routed);
-        let detection = if routed { routed_detection } else { detection };
+        let detection = if routed { unlocated + detection } else { detection };
         let more = if is_running { detection + 3 * attempt } else { 0 };
         takeover + more + if routed { provider } else { 0 }
     }
@@ -191,8 +227,8 @@ impl LivenessChecker {
         if self.addresses.values().any(|address| address.is_routed) { self.limits.provider } else { 0 }
     }
 
-    /// Ignores downtime before this time.
-    pub(crate) fn excuse(&mut self, until: TrueTime) {
+    /// Ignores downtime before this time, because an operator has aborted a move or deposed the leader.
+    pub(crate) fn restart(&mut self, until: TrueTime) {
         self.excused = self.excused.max(until);
     }
 
@@ -220,12 +256,19 @@ impl LivenessChecker {
         ip: &FloatingIpName,
         holders: NodeSet,
         applied: NodeSet,
+        excuse: Excuse,
         now: TrueTime,
         oracle: &mut Oracle,
     ) {
         let Some(address) = self.addresses.get_mut(ip) else { return };
         address.holder = members(holders).next().or(address.holder);
-        if holders & self.condition.serving != 0 {
+        members(excuse.waiting).for_each(|place| address.waited[place] = now);
+        let is_unlocated = excuse.visibility == Visibility::Unlocated;
+        address.unlocated_since = is_unlocated.then(|| address.unlocated_since.unwrap_or(now));
+        let is_excused = excuse.by_operator
+            || excuse.visibility == Visibility::Invisible
+            || address.unlocated_since.is_some_and(|since| now - since < self.limits.unlocated);
+        if is_excused || holders & self.condition.serving != 0 {
             address.answered = now;
             return;
         }
@@ -240,12 +283,13 @@ impl LivenessChecker {
         self.judged += 1;
         let may_own = |group: &&Group| address.candidates >> group.candidate & 1 == 1;
         let candidates = self.groups.iter().filter(may_own).filter(|group| group.is_well);
-        let longest =
-            candidates.filter(|group| applied >> group.candidate & 1 == 1).min_by_key(|group| group.since);
+        let available_since = |group: &Group| group.since.max(address.waited[group.candidate]);
+        let longest = candidates
+            .filter(|group| applied >> group.candidate & 1 == 1)
+            .min_by_key(|group| available_since(group));
         let Some(group) = longest else { return };
-        let since = unserved_since.max(group.since);
-        let Some(more) = self.more_time(&address, group.candidate, since) else { return };
-        let allowed = self.limits.takeover + routed + more;
+        let since = unserved_since.max(available_since(group));
+        let allowed = self.limits.takeover + routed + self.more_time(&address, group.candidate, since);
         if now.saturating_sub(since) <= allowed {
             return;
         }
@@ -259,25 +303,17 @@ impl LivenessChecker {
         oracle.report(Rule::Served, now, detail);
     }
 
-    /// Returns the extra time for an unreachable owner and for each failed attempt. `None` means that the
-    /// rule does not apply.
-    fn more_time(&self, address: &Address, candidate: usize, since: TrueTime) -> Option<TrueTime> {
+    /// Returns the extra time for an unreachable owner and for each failed attempt.
+    fn more_time(&self, address: &Address, candidate: usize, since: TrueTime) -> TrueTime {
         let was_unable = |place: &usize| self.unable[*place] >= since;
         let holder = address.holder;
         let tried = members(address.candidates)
             .filter(|place| *place != candidate && Some(*place) != holder)
             .filter(was_unable)
             .count() as u64;
-        // A routed address tries its next candidate only an hour later.
-        if address.is_routed && tried > 0 {
-            return None;
-        }
-        let detection = match holder.filter(was_unable) {
-            Some(_) if address.is_routed => self.limits.routed_detection,
-            Some(_) => self.limits.detection,
-            None => 0,
-        };
-        Some(detection + self.limits.attempt * tried)
+        let detection = if holder.as_ref().is_some_and(was_unable) { self.limits.detection } else { 0 };
+        let provider = if address.is_routed { self.limits.provider } else { 0 };
+        detection + (self.limits.attempt + provider) * tried
     }
 }
 
@@ -317,14 +353,24 @@ mod tests {
         condition: Condition,
         holders: NodeSet,
     ) -> Option<TrueTime> {
+        broken_despite(liveness, condition, holders, |_| Excuse::default())
+    }
+
+    fn broken_despite(
+        liveness: &mut LivenessChecker,
+        condition: Condition,
+        holders: NodeSet,
+        excuse: impl Fn(TrueTime) -> Excuse,
+    ) -> Option<TrueTime> {
         let mut oracle = Oracle::default();
         let began = 10_000 * MS;
         liveness.note(well(), 0);
-        liveness.check(&ip(), 1, WHOLE, began, &mut oracle);
+        liveness.check(&ip(), 1, WHOLE, Excuse::default(), began, &mut oracle);
         liveness.note(condition, began);
-        let mut moments = (1..60_000).map(|ms| began + ms * MS);
+        let mut moments = (1..90_000).map(|ms| began + ms * MS);
         moments.find_map(|now| {
-            liveness.check(&ip(), holders, WHOLE, now, &mut oracle);
+            liveness.note(condition, now);
+            liveness.check(&ip(), holders, WHOLE, excuse(now - began), now, &mut oracle);
             oracle.violation().map(|_| now - began)
         })
     }
@@ -369,9 +415,30 @@ mod tests {
     }
 
     #[test]
-    fn downtime_after_an_operator_move_is_excused() {
+    fn each_excuse_ends_with_its_reason() {
+        let unreached = Condition { able: 0b01110, serving: 0b01110, ..well() };
+        let limits = Limits::of(&Timing::of(Profile::Lan));
+        let delay = |excuse: Excuse, lasts: TrueTime| {
+            let excuse = |time| if time <= lasts { excuse } else { Excuse::default() };
+            let after = broken_despite(&mut liveness(), unreached, 0b00001, excuse)?;
+            Some((after - limits.takeover - limits.detection + 500 * MS) / (1_000 * MS))
+        };
+        let with = |visibility| Excuse { visibility, ..Excuse::default() };
+        let (paused, waiting) = (Excuse { by_operator: true, ..Excuse::default() }, |waiting| Excuse {
+            waiting,
+            ..Excuse::default()
+        });
+        for excuse in [paused, with(Visibility::Unlocated), with(Visibility::Invisible), waiting(0b01110)] {
+            assert_eq!(delay(excuse, 7_000 * MS), Some(7), "{excuse:?}");
+        }
+        assert_eq!(delay(with(Visibility::Unlocated), TrueTime::MAX), Some(60));
+        assert_eq!(delay(waiting(0b00110), TrueTime::MAX), Some(0), "another candidate need not wait");
+    }
+
+    #[test]
+    fn downtime_before_an_abort_is_excused() {
         let mut excused = liveness();
-        excused.excuse(12_000 * MS);
+        excused.restart(12_000 * MS);
         let after = broken_after(&mut excused, well(), 0).unwrap();
         let takeover = Limits::of(&Timing::of(Profile::Lan)).takeover;
         assert!(after.abs_diff(takeover + 2_000 * MS) <= MS, "{after}");

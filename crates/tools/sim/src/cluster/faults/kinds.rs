@@ -209,7 +209,7 @@ pub(crate) enum PartialFailure {
     Flap,
 }
 
-pub(crate) const PARTIAL_FAILURES: [PartialFailure; 27] = [
+pub(crate) const PARTIAL_FAILURES: [PartialFailure; 31] = [
     PartialFailure::One(Obstacle::NoCarrier),
     PartialFailure::One(Obstacle::NoRoute),
     PartialFailure::One(Obstacle::GatewayDrops),
@@ -237,6 +237,10 @@ pub(crate) const PARTIAL_FAILURES: [PartialFailure; 27] = [
     PartialFailure::Witness(Obstacle::GatewayDrops),
     PartialFailure::Witness(Obstacle::LossyProbes),
     PartialFailure::Witness(Obstacle::NoCarrier),
+    PartialFailure::One(Obstacle::FirstPortDropped),
+    PartialFailure::One(Obstacle::LastPortDropped),
+    PartialFailure::All(Obstacle::LastPortDropped),
+    PartialFailure::One(Obstacle::Busy),
 ];
 
 impl PartialFailure {

@@ -17,12 +17,14 @@ use std::time::Duration;
 use twinsite_controller::OperatorAction;
 use twinsite_model::spec::{PolicySpec, ProviderKind};
 use twinsite_model::{
-    FloatingIpName, InterfaceName, MoveKind, MoveRequest, MoveTarget, NodeId, Operation, Step,
+    FloatingIpName, InterfaceName, MoveKind, MoveRequest, MoveTarget, NodeId, Operation, Step, StepResult,
 };
 
 /// One seed in this many has a run of this kind.
 const SEEDS_PER_RUN: u64 = 2;
 const EPISODES: usize = 6;
+/// The timeout of the step that waits for a provider, in units of `provider_call`.
+const PROVIDER_CALLS_PER_MOVE: u32 = 12;
 const STEP: TrueTime = 2 * MS;
 /// The steps at which a fault can strike, with their counters. A move's other steps end within one commit.
 const STEPS: [(Step, &str); 5] = [
@@ -39,40 +41,53 @@ struct MaintenanceRun {
     stopped: Option<NodeId>,
     /// The relay's timeout, plus the delays of a link.
     patience: TrueTime,
+    /// Whether the provider has been slower than the timeout. That takes long, so it happens once.
+    was_slow: bool,
 }
 
 /// Executes the seed's run of this kind, if it has one.
 pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
     let binds_nothing = run.mistake == Some(SeededBug::KeptSocketNotBound);
-    (binds_nothing || run.mistake.is_none() && run.seed % SEEDS_PER_RUN == 1).then(|| {
-        let mut cluster = SimulationRun::begin_with(run, |plan| {
-            *plan = Plan { managed: None, lasting: None, ..plan.clone() }.without_random_failures();
-            // A drain must be long enough for a handover, as the default is.
-            Arc::make_mut(&mut plan.spec).policy.drain_timeout = PolicySpec::default().drain_timeout;
-            // The model is that of `netlink`, and a loopback address has no relay.
-            let ips = Arc::make_mut(&mut plan.spec).floating_ips.iter_mut();
-            for (ip, number) in ips.zip(10..) {
-                ip.address = [203, 0, 113, number].into();
-                if !ip.provider.is_routed() {
-                    (ip.provider, ip.interface) = (ProviderKind::Netlink, InterfaceName::new("eth0").ok());
+    (run.mistake.is_some_and(SeededBug::is_about_handovers)
+        || run.mistake.is_none() && run.seed % SEEDS_PER_RUN == 1)
+        .then(|| {
+            let mut cluster = SimulationRun::begin_with(run, |plan| {
+                *plan = Plan { managed: None, lasting: None, ..plan.clone() }.without_random_failures();
+                // A drain must be long enough for a handover, as the default is.
+                Arc::make_mut(&mut plan.spec).policy.drain_timeout = PolicySpec::default().drain_timeout;
+                // The model is that of `netlink`, and a loopback address has no relay.
+                let ips = Arc::make_mut(&mut plan.spec).floating_ips.iter_mut();
+                for (ip, number) in ips.zip(10..) {
+                    ip.address = [203, 0, 113, number].into();
+                    if !ip.provider.is_routed() {
+                        (ip.provider, ip.interface) =
+                            (ProviderKind::Netlink, InterfaceName::new("eth0").ok());
+                    }
+                }
+            });
+            let (net, provider) = (cluster.net.clone(), cluster.provider.clone());
+            let lag = draw_lag(&mut cluster);
+            cluster.clients = Some(Clients::new(&cluster.plan.spec, net, provider, lag, binds_nothing));
+            let timeout = nanos(cluster.plan.spec.timing().lease.max(Duration::from_secs(1)));
+            let patience = timeout + 10 * (cluster.plan.network_conditions.delay_max + nanos(lag)) + 300 * MS;
+            cluster.found();
+            let mut run = MaintenanceRun { cluster, stopped: None, patience, was_slow: false };
+            for _ in 0..EPISODES {
+                if run.cluster.oracle.has_no_violation() {
+                    run.episode();
                 }
             }
-        });
-        let (net, provider) = (cluster.net.clone(), cluster.provider.clone());
-        cluster.clients = Some(Clients::new(&cluster.plan.spec, net, provider, binds_nothing));
-        let timeout = nanos(cluster.plan.spec.timing().lease.max(Duration::from_secs(1)));
-        let patience = timeout + 10 * cluster.plan.network_conditions.delay_max + 300 * MS;
-        cluster.found();
-        let mut run = MaintenanceRun { cluster, stopped: None, patience };
-        for _ in 0..EPISODES {
-            if run.cluster.oracle.has_no_violation() {
-                run.episode();
-            }
-        }
-        let relayed = run.clients().relayed;
-        run.cluster.count("replies that an owner relayed", relayed);
-        run.cluster.report()
-    })
+            let relayed = run.clients().relayed;
+            run.cluster.count("replies that an owner relayed", relayed);
+            run.cluster.report()
+        })
+}
+
+/// Draws the lag of the relays' links. Four messages fit into the time that the end of a handover has.
+fn draw_lag(cluster: &mut SimulationRun) -> Duration {
+    let delay = Duration::from_nanos(cluster.plan.network_conditions.delay_max);
+    let lag_max = (cluster.plan.spec.timing().lease / 32).saturating_sub(delay);
+    if cluster.random.bool() { lag_max } else { Duration::ZERO }
 }
 
 impl MaintenanceRun {
@@ -90,6 +105,7 @@ impl MaintenanceRun {
             self.switch_over(&ip, owner, has_fault);
         }
         self.settle();
+        self.clients().remove_visitors();
         if let Some(reset) = self.clients().resets.get(resets).filter(|_| !has_fault).cloned() {
             self.cluster.oracle.report(Rule::ConnectionsKept, Executor::now(), reset);
         }
@@ -97,18 +113,68 @@ impl MaintenanceRun {
     }
 
     fn switch_over(&mut self, ip: &FloatingIpName, owner: usize, has_fault: bool) {
+        if !has_fault {
+            return self.switch_over_with_visitors(ip);
+        }
+        self.request_switchover(ip);
+        let (step, counter) = STEPS[self.cluster.random.usize(..STEPS.len())];
+        if self.wait(self.patience, |run| run.operation(ip).is_some_and(|it| it.step(step).is_some())) {
+            let target = self.operation(ip).and_then(|operation| self.index(operation.target));
+            self.cluster.count(counter, 1);
+            self.inject(owner, target.unwrap_or(owner));
+        }
+    }
+
+    /// Moves an address while clients connect. The provider may be slow, or a second move may follow at once.
+    fn switch_over_with_visitors(&mut self, ip: &FloatingIpName) {
+        let is_slow = self.cluster.provider.routes(ip) && !self.was_slow && self.cluster.random.bool();
+        let timing = self.cluster.plan.spec.timing();
+        if is_slow {
+            // The route changes in one of the later steps, or after the end of the move.
+            let more = (2 * timing.verify_timeout()).mul_f64(self.cluster.random.f64());
+            self.cluster
+                .provider
+                .slow_down(timing.outlast(PROVIDER_CALLS_PER_MOVE * timing.provider_call) + more);
+            self.was_slow = true;
+        }
+        let moves = if self.cluster.random.u32(..3) == 0 { 2 } else { 1 };
+        for number in 0..moves {
+            self.request_switchover(ip);
+            if !self.wait(self.patience, |run| run.operation(ip).is_some()) {
+                return;
+            }
+            self.cluster.count("moves that followed another at once", number);
+            let deadline = Executor::now() + 3 * self.cluster.plan.convergence_timeout();
+            while !self.has_moved(ip) && Executor::now() < deadline && self.cluster.oracle.has_no_violation()
+            {
+                self.clients().connect(ip, true);
+                self.cluster.count("connections that opened during a move", 1);
+                // Most come shortly before the address leaves.
+                let step = self.operation(ip).and_then(|operation| operation.current());
+                let pause = if matches!(step, Some(Step::Drain | Step::Fence)) { 10 * MS } else { 500 * MS };
+                let pause =
+                    self.cluster.random.u64(..=2 * pause.max(self.cluster.plan.network_conditions.delay_min));
+                self.wait(pause.max(1), |run| {
+                    run.has_moved(ip) || run.operation(ip).and_then(|it| it.current()) != step
+                });
+            }
+            let state = self.cluster.leader_state();
+            let observed = state.and_then(|state| state.history.back()?.step(Step::Observe)?.finished);
+            let is_late = observed.is_some_and(|(_, result)| result == StepResult::TimedOut);
+            self.cluster.count("routes that changed after the timeout", u64::from(is_late));
+        }
+    }
+
+    fn has_moved(&self, ip: &FloatingIpName) -> bool {
+        self.operation(ip).is_none() && self.cluster.provider.routing(ip).is_none_or(|routing| !routing.busy)
+    }
+
+    fn request_switchover(&mut self, ip: &FloatingIpName) {
         let Some((_, controller, process)) = self.cluster.some_leader() else { return };
         let (kind, to) = (MoveKind::Switchover, MoveTarget::Best);
         let request = MoveRequest { ip: ip.clone(), kind, to, overrides: Vec::new() };
         self.cluster.note(|| format!("a person wants {request:?}"));
         drop(spawn(process, async move { drop(operate(&controller, OperatorAction::Move(request)).await) }));
-        let (step, counter) = STEPS[self.cluster.random.usize(..STEPS.len())];
-        let has_begun = |run: &Self| run.operation(ip).is_some_and(|it| it.step(step).is_some());
-        if self.wait(self.patience, has_begun) && has_fault {
-            let target = self.operation(ip).and_then(|operation| self.index(operation.target));
-            self.cluster.count(counter, 1);
-            self.inject(owner, target.unwrap_or(owner));
-        }
     }
 
     fn reload(&mut self, owner: usize, has_fault: bool) {
@@ -189,6 +255,10 @@ impl MaintenanceRun {
                 return self.cluster.oracle.report(Rule::Recovers, Executor::now(), detail);
             }
             if !self.wait(self.patience, |run| !is_settled(run)) {
+                let state = self.cluster.leader_state();
+                if let Some(detail) = state.and_then(|state| self.clients().unfinished_move(&state)) {
+                    self.cluster.oracle.report(Rule::ConnectionsKept, Executor::now(), detail);
+                }
                 return;
             }
         }
@@ -203,7 +273,7 @@ impl MaintenanceRun {
             }
             let cluster = &mut self.cluster;
             // The clients of this run check the waits themselves.
-            cluster.liveness.excuse(Executor::now() + self.patience);
+            cluster.liveness.restart(Executor::now() + self.patience);
             cluster.advance(STEP.max(cluster.plan.network_conditions.delay_min / 2));
             for node in
                 (0..cluster.nodes.len()).filter(|node| cluster.nodes[*node].has_ended()).collect::<Vec<_>>()

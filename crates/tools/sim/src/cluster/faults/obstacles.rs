@@ -8,8 +8,12 @@ use twinsite_floating_ip::AddressProviderError;
 pub(crate) enum Obstacle {
     /// The clients' network does not reach the host's site.
     Unreached,
-    /// The host's firewall drops packets to a service port.
+    /// The host's firewall drops packets to all service ports.
     PortDropped,
+    /// It drops those to the first port, which has the identity page.
+    FirstPortDropped,
+    /// It drops those to the last port.
+    LastPortDropped,
     /// The certificate of a TLS port has expired.
     CertificateEnded,
     /// Another program listens at a service port.
@@ -28,6 +32,8 @@ pub(crate) enum Obstacle {
     NoUpstreams,
     /// One client holds all connections that the node allows.
     Full,
+    /// Clients use up the host's link, so that many large probes are lost.
+    Busy,
     /// The host's firewall rejects the nodes beyond the router, and no client.
     BansWitness,
     /// The host's firewall admits only the floating IPs.
@@ -58,6 +64,8 @@ impl Obstacle {
         match self {
             Self::Unreached => "hosts that clients did not reach",
             Self::PortDropped => "service ports that a firewall dropped",
+            Self::FirstPortDropped | Self::LastPortDropped => "single ports that a firewall dropped",
+            Self::Busy => "links that clients used up",
             Self::CertificateEnded => "certificates that ended",
             Self::PortInUse => "service ports in use by others",
             Self::NoInterface => "interfaces that were missing",
@@ -76,10 +84,29 @@ impl Obstacle {
         }
     }
 
-    /// Whether no external client gets a response from a host that holds the address. A full node serves the client that filled it.
+    /// Whether a port of a host that holds the address responds to no external client.
     pub(crate) const fn silences(self) -> bool {
         !self.is_harmless()
-            && !matches!(self, Self::PortInUse | Self::NoInterface | Self::BlackHole | Self::Full)
+            && !self.is_load()
+            && !matches!(self, Self::PortInUse | Self::NoInterface | Self::BlackHole)
+    }
+
+    /// Whether clients cause it. They would follow the address.
+    pub(crate) const fn is_load(self) -> bool {
+        matches!(self, Self::Full | Self::Busy)
+    }
+
+    /// Whether the host's own checks miss it, so that only other nodes' probes show it.
+    pub(crate) const fn needs_observers(self) -> bool {
+        matches!(
+            self,
+            Self::Unreached
+                | Self::PortDropped
+                | Self::FirstPortDropped
+                | Self::LastPortDropped
+                | Self::GatewayDrops
+                | Self::BlackHole
+        )
     }
 
     /// Whether only the measurements are affected.
@@ -106,8 +133,13 @@ impl Obstacle {
     }
 
     /// Whether TCP connections to a service port fail. With an expired certificate they succeed.
-    pub(crate) fn refuses_connections(self, from: Distance) -> bool {
-        self.cuts_off(from) || matches!(self, Self::PortDropped | Self::Full)
+    pub(crate) fn refuses_connections(self, from: Distance, port: u16, ports: &[u16]) -> bool {
+        match self {
+            Self::PortDropped | Self::Full => true,
+            Self::FirstPortDropped => ports.first() == Some(&port),
+            Self::LastPortDropped => ports.last() == Some(&port),
+            _ => self.cuts_off(from),
+        }
     }
 
     /// Returns the error that keeps the host from acquiring an address.

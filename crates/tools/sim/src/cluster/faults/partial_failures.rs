@@ -76,8 +76,6 @@ impl SimulationRun {
             hit.iter().filter(|_| is_local).filter_map(|(ip, it)| Some((*ip, self.move_limit(ip, (*it)?)?)));
         let mut due: Vec<_> = limits.collect();
         let end = began + WATCHED + self.liveness.provider_time();
-        // The checks below are stricter than the liveness rule, and know which differences can be probed.
-        self.liveness.excuse(end + WATCHED);
         due.sort_by_key(|(_, limit)| *limit);
         for (ip, limit) in due {
             self.run_with_requests(began + limit);
@@ -94,7 +92,11 @@ impl SimulationRun {
             let allowed = match which {
                 // The run ends before the first back-off does.
                 PartialFailure::Following(_) => spec.candidates(ip).count() - 1,
-                _ if is_local && obstacle.is_some_and(|it| !it.is_harmless() && it != Obstacle::Full) => {
+                // Without probes of the standbys, only an attempt shows that they share the fault.
+                PartialFailure::All(Obstacle::LastPortDropped) => {
+                    usize::from(!self.plan.host_probes.respond())
+                }
+                _ if is_local && obstacle.is_some_and(|it| !it.is_harmless() && !it.is_load()) => {
                     1 + usize::from(self.hides_black_hole(which, obstacle))
                 }
                 _ => 0,
@@ -143,8 +145,12 @@ impl SimulationRun {
         candidates.find(|node| node.kernel.obstacle().is_none_or(Obstacle::is_harmless))?;
         let (is_routed, probes) = (ip.provider.is_routed(), self.plan.host_probes);
         let detection = match obstacle {
-            Obstacle::Full => return None,
+            Obstacle::Full | Obstacle::Busy => return None,
             Obstacle::GatewayDrops if probes == HostProbes::None => return None,
+            // Only the witness probes a routed address. Without the hosts' own addresses, it cannot locate the fault.
+            Obstacle::FirstPortDropped | Obstacle::LastPortDropped if is_routed && !probes.respond() => {
+                return None;
+            }
             Obstacle::BlackHole if is_routed && probes != HostProbes::Answered => return None,
             Obstacle::NoCarrier if !is_routed => {
                 Duration::from_secs(1) + 2 * PATH_CHECK_INTERVAL + 2 * report_interval(&timing)
@@ -195,7 +201,7 @@ mod tests {
 
     /// Random seeds draw each failure too rarely to check a change of the grades.
     #[test]
-    #[ignore = "takes a minute"]
+    #[ignore = "takes 20 s"]
     fn every_lasting_partial_failure_is_handled() {
         let rounds = if twinsite_test_support::is_strict() { 6 } else { 1 };
         let violations = (1..).zip(PARTIAL_FAILURES.repeat(rounds)).filter_map(|(seed, failure)| {

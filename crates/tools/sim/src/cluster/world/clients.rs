@@ -8,12 +8,12 @@ use super::relay::{ACK, RelayProcess, RelayWorld, Socket};
 use crate::clock::{MS, TrueTime};
 use crate::runtime::Executor;
 use crate::violation::Rule;
-use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 use twinsite_cluster_tasks::{KeptSocket, model_packet};
 use twinsite_floating_ip::Flow;
-use twinsite_model::{ClusterSpec, FloatingIpName, NodeId};
+use twinsite_model::{ClusterSpec, FloatingIpName, NodeId, State};
 
 /// Interval between the packets of a client.
 const SEND_INTERVAL: TrueTime = 50 * MS;
@@ -24,7 +24,7 @@ pub(crate) struct Clients {
     all: Vec<Client>,
     next_port: u16,
     sent_at: TrueTime,
-    /// A description of each reset connection.
+    /// A description of each reset connection that the relay should have kept.
     pub(crate) resets: Vec<String>,
     /// Number of replies that another host than the socket's has sent.
     pub(crate) relayed: u64,
@@ -39,13 +39,31 @@ struct Client {
     entry: Option<NodeId>,
     /// Time of the last reply, or of the last change of `entry`.
     waits_since: TrueTime,
+    opened_at: TrueTime,
+    /// Whether it leaves after the present move.
+    is_visitor: bool,
 }
 
 impl Clients {
-    pub(crate) fn new(spec: &ClusterSpec, net: Net, provider: SimProvider, binds_nothing: bool) -> Self {
+    pub(crate) fn new(
+        spec: &ClusterSpec,
+        net: Net,
+        provider: SimProvider,
+        lag: Duration,
+        binds_nothing: bool,
+    ) -> Self {
         let names = spec.floating_ips.iter().map(|ip| (ip.address, ip.name.clone())).collect();
-        let (processes, sent) = (Mutex::default(), Mutex::default());
-        let world = Arc::new(RelayWorld { net, spec: spec.clone(), names, processes, sent, binds_nothing });
+        let (processes, sent, tickled) = Default::default();
+        let world = Arc::new(RelayWorld {
+            net,
+            spec: spec.clone(),
+            names,
+            processes,
+            sent,
+            tickled,
+            lag,
+            binds_nothing,
+        });
         Self { world, provider, all: Vec::new(), next_port: 0, sent_at: 0, resets: Vec::new(), relayed: 0 }
     }
 
@@ -55,12 +73,46 @@ impl Clients {
 
     /// Adds a client for each address, so that each owner in turn gets connections.
     pub(crate) fn add(&mut self) {
-        for (address, ip) in self.world.names.clone() {
-            let port =
-                self.world.spec.floating_ip(&ip).expect("the names are from this specification").ports[0];
-            let server = SocketAddr::new(address, port);
-            self.all.push(Client { ip, server, connection: None, entry: None, waits_since: Executor::now() });
+        for ip in self.world.names.clone().into_values() {
+            self.connect(&ip, false);
         }
+    }
+
+    /// Adds a client that connects in the next step.
+    pub(crate) fn connect(&mut self, ip: &FloatingIpName, is_visitor: bool) {
+        let spec = self.world.spec.floating_ip(ip).expect("the names are from this specification");
+        let (ip, server, now) = (ip.clone(), SocketAddr::new(spec.address, spec.ports[0]), Executor::now());
+        self.all.push(Client {
+            ip,
+            server,
+            connection: None,
+            entry: None,
+            waits_since: now,
+            opened_at: now,
+            is_visitor,
+        });
+    }
+
+    /// Closes the connections of all visitors.
+    pub(crate) fn remove_visitors(&mut self) {
+        let visitors = self.all.extract_if(.., |client| client.is_visitor);
+        visitors.filter_map(|client| client.connection).for_each(|(socket, _)| socket.abort());
+    }
+
+    /// Returns what the end of a routed move has left undone. Idle clients would wait for their own timeouts.
+    pub(crate) fn unfinished_move(&self, state: &State) -> Option<String> {
+        let processes: Vec<_> = self.world.processes.lock().iter().filter_map(Weak::upgrade).collect();
+        self.world.names.values().filter(|ip| self.provider.routes(ip)).find_map(|ip| {
+            let owner = state.owner(ip)?;
+            if let Some(former) =
+                processes.iter().find(|it| it.node != owner.node && it.served().contains(ip))
+            {
+                return Some(format!("{} has neither kept nor closed its connections of {ip}", former.node));
+            }
+            let has_tickled = self.world.tickled.lock().get(ip) == Some(&owner.token);
+            (!has_tickled)
+                .then(|| format!("{} has sent no tickle ACKs for {ip} under {}", owner.node, owner.token))
+        })
     }
 
     /// Whether every client has had a reply within this time.
@@ -80,12 +132,14 @@ impl Clients {
     ) -> Result<(), (Rule, String)> {
         self.receive()?;
         let now = Executor::now();
-        if now - self.sent_at < SEND_INTERVAL {
+        let is_due = now - self.sent_at >= SEND_INTERVAL;
+        if is_due {
+            self.sent_at = now;
+        } else if self.all.iter().all(|client| client.connection.is_some()) {
             return Ok(());
         }
-        self.sent_at = now;
         let processes: Vec<_> = self.world.processes.lock().iter().filter_map(Weak::upgrade).collect();
-        for client in &mut self.all {
+        for client in self.all.iter_mut().filter(|client| is_due || client.connection.is_none()) {
             let answers = nodes.iter().find_map(|node| Some((node.id, node.kernel.answers(&client.ip)?.0)));
             let (host, token) = match self.provider.routing(&client.ip) {
                 Some(routing) => (routing.to, None),
@@ -103,10 +157,11 @@ impl Clients {
                 ));
             }
             let Some((socket, node)) = &client.connection else {
-                self.next_port += 1;
-                let flow = Flow::new(SocketAddr::new(client.server.ip(), self.next_port), client.server);
+                client.opened_at = now;
+                let flow = Flow::new(SocketAddr::new(client.server.ip(), self.next_port + 1), client.server);
                 let accepted =
                     here().filter(|_| entry.is_some()).find_map(|process| process.accept(flow, token));
+                self.next_port += u16::from(accepted.is_some());
                 client.connection = accepted.zip(host);
                 continue;
             };
@@ -115,11 +170,16 @@ impl Clients {
             } else if host == Some(*node) && socket.is_open() && !socket.is_bound() {
                 client.waits_since = now;
             } else if here().next().is_some() {
-                self.resets.push(format!(
-                    "{host:?} lacks a connection of {node}, at {} ms; open: {}",
-                    now / MS,
-                    socket.is_open()
-                ));
+                // A provider's switch resets the connections whose listing is still on its way.
+                let listed_at = client.opened_at + self.world.listing_time();
+                if self
+                    .provider
+                    .changed_at(&client.ip)
+                    .is_none_or(|at| at < client.opened_at || at > listed_at)
+                {
+                    let (opened_ms, is_open) = (client.opened_at / MS, socket.is_open());
+                    self.resets.push(format!("{host:?} lacks a connection that {node} accepted at {opened_ms} ms, at {} ms; open: {is_open}", now / MS));
+                }
                 (client.connection, client.waits_since) = (None, now);
             }
         }

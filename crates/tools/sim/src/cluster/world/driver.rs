@@ -1,7 +1,8 @@
 //! The floating IP driver of a simulated node. It uses the machine's kernel, with a delay for every operation.
 
 use super::guardian::Guardian;
-use super::kernel::Kernel;
+use super::kernel::{Kernel, KernelLatency};
+use super::process_start::ProcessStart;
 use super::relay::RelayProcess;
 use crate::cluster::faults::obstacles::Obstacle;
 use crate::cluster::seeded_bug::SeededBug;
@@ -11,41 +12,29 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_cluster_tasks::{DataPlane, FloatingIpDeps};
 use twinsite_consensus::AsyncRuntime;
-use twinsite_controller::LeaseStopReason;
 use twinsite_floating_ip::{AddressProvider, AddressProviderError, Fencing, Observation, ProviderFuture};
-use twinsite_model::{BootTime, FloatingIpName, Incarnation, Token};
-
-/// Latencies of the kernel and the data plane.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct KernelLatency {
-    /// Maximum time to change a rule.
-    pub(crate) rule_max: Duration,
-    /// Maximum time to close the connections. A shorter timeout reduces it.
-    pub(crate) goodbye_max: Duration,
-}
+use twinsite_model::{BootTime, FloatingIpName, Token};
 
 /// Builds the driver's dependencies for one node incarnation and one address.
 pub(crate) fn tools(
     ip: &FloatingIpName,
-    kernel: &Kernel,
-    guardian: &Guardian,
-    incarnation: Incarnation,
-    pace: KernelLatency,
-    mistake: Option<SeededBug>,
-    relay: Option<Arc<RelayProcess>>,
+    process: &ProcessStart,
+    data_plane: Arc<dyn DataPlane>,
 ) -> FloatingIpDeps {
+    let ProcessStart { kernel, guardian, incarnation, pace, mistake, relay, .. } = process;
     let address = Address {
         ip: ip.clone(),
         kernel: kernel.clone(),
         guardian: guardian.clone(),
-        pace,
+        pace: *pace,
         random: Mutex::new(Executor::random()),
-        mistake,
+        mistake: *mistake,
+        relay: relay.clone(),
     };
     FloatingIpDeps {
         provider: Arc::new(address),
-        data_plane: Arc::new(Connections { relay, pace, random: Mutex::new(Executor::random()) }),
-        guard: Arc::new(guardian.line(incarnation)),
+        data_plane,
+        guard: Arc::new(guardian.line(*incarnation)),
         interface: None,
     }
 }
@@ -57,9 +46,10 @@ struct Address {
     pace: KernelLatency,
     random: Mutex<fastrand::Rng>,
     mistake: Option<SeededBug>,
+    relay: Option<Arc<RelayProcess>>,
 }
 
-fn up_to(random: &Mutex<fastrand::Rng>, max: Duration) -> Duration {
+pub(super) fn up_to(random: &Mutex<fastrand::Rng>, max: Duration) -> Duration {
     let max = u64::try_from(max.as_nanos()).unwrap_or(u64::MAX);
     Duration::from_nanos(random.lock().u64(..=max))
 }
@@ -101,6 +91,7 @@ impl AddressProvider for Address {
     }
 
     fn close(&self) -> ProviderFuture<'_, ()> {
+        self.relay.iter().for_each(|process| process.close_listener(&self.ip));
         Box::pin(std::future::ready(()))
     }
 
@@ -117,32 +108,5 @@ impl AddressProvider for Address {
     fn observe(&self) -> Observation {
         let attached = self.kernel.answers(&self.ip).map(|(token, _)| token);
         Observation { attached, ..Observation::default() }
-    }
-}
-
-/// A data plane that takes time to close its connections.
-struct Connections {
-    relay: Option<Arc<RelayProcess>>,
-    pace: KernelLatency,
-    random: Mutex<fastrand::Rng>,
-}
-
-impl DataPlane for Connections {
-    fn close<'a>(
-        &'a self,
-        ip: &'a FloatingIpName,
-        why: LeaseStopReason,
-        timeout: Duration,
-    ) -> ProviderFuture<'a, ()> {
-        let takes = match why {
-            LeaseStopReason::Planned => up_to(&self.random, self.pace.goodbye_max.min(timeout)),
-            LeaseStopReason::Involuntary => Duration::ZERO,
-        };
-        let Some(process) = &self.relay else { return Box::pin(SimRuntime::sleep(takes)) };
-        let handover = async move {
-            why == LeaseStopReason::Planned
-                && process.relay.finish_handover::<SimRuntime>(ip, timeout / 2).await
-        };
-        Box::pin(process.close(ip, handover))
     }
 }

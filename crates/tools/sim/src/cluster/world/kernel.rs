@@ -9,6 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::{BootTime, FloatingIpName, Token};
 
+/// Latencies of the kernel and the data plane.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct KernelLatency {
+    /// Maximum time to change a rule.
+    pub(crate) rule_max: Duration,
+    /// Maximum time to close the connections. A shorter timeout reduces it.
+    pub(crate) goodbye_max: Duration,
+}
+
 /// One machine's kernel. It answers for an address under a token until the machine's boot clock shows the deadline.
 #[derive(Clone)]
 pub(crate) struct Kernel {

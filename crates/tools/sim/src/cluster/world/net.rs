@@ -8,7 +8,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
-use twinsite_cluster_tasks::{PeerRequestHandler, PeerRpc, PermitGrant, ReleaseAck, ReportAck};
+use twinsite_cluster_tasks::{NodeContext, PeerRequestHandler, PeerRpc, PermitGrant, ReleaseAck, ReportAck};
 use twinsite_consensus::{
     AsyncRuntime, InboundHandler, LogIndex, RaftDestination, RaftTrafficClass, SnapshotTransfer, Transport,
     TransportError, pb,
@@ -494,3 +494,6 @@ impl Transport for NetHandle {
         self.net.carry(self.node, to.node, ask).await
     }
 }
+
+/// The context of a node on this network.
+pub(crate) type SimContext = NodeContext<SimRuntime, NetHandle>;

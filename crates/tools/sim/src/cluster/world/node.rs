@@ -4,7 +4,8 @@ use super::disk::SimDisk;
 use super::guardian::Guardian;
 use super::kernel::Kernel;
 use super::net::{Net, NetHandle};
-use super::process::{NodeHandles, ProcessStart, begin};
+use super::process::{NodeHandles, begin};
+use super::process_start::ProcessStart;
 use super::relay::RelayProcess;
 use crate::cluster::seeded_bug::SeededBug;
 use crate::runtime::{Executor, MachineId, ProcessId, Raft, spawn};
@@ -12,6 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use twinsite_cluster_tasks::ShutdownCause;
 use twinsite_consensus::{Disk, DiskError, RaftStartError, RaftStopReason};
 use twinsite_model::{Format, Incarnation, NodeId};
 
@@ -112,7 +114,7 @@ impl Node {
             let become_ = |to| *incarnation.lock() = to;
             match begin(process_start, disk).await {
                 Ok(running) => {
-                    let supervisor = running.supervisor.clone();
+                    let supervisor = running.context.supervisor.clone();
                     become_(NodeProcessState::Running(running));
                     let failed = supervisor.failed().await;
                     become_(NodeProcessState::Broken(failed.to_string()));
@@ -124,31 +126,20 @@ impl Node {
 
     /// Starts a graceful shutdown.
     pub(crate) fn end(&self) {
-        let (Some(process), NodeProcessState::Running(running)) =
-            (self.process, self.process_state().clone())
-        else {
-            return;
-        };
-        let (incarnation, me) = (Arc::clone(&self.incarnation), self.id);
-        drop(spawn(process, async move {
-            running.end(me).await;
-            *incarnation.lock() = NodeProcessState::Ended;
-        }));
+        self.stop(ShutdownCause::Signal);
     }
 
-    /// Starts a graceful shutdown that keeps the connections.
+    /// Starts a graceful shutdown that keeps the connections, unless the node refuses that.
     pub(crate) fn reload(&self) {
-        let (Some(process), Some(running), Some(relay)) =
-            (self.process, self.running(), self.relays.last().cloned())
-        else {
-            return;
-        };
-        let (incarnation, me) = (Arc::clone(&self.incarnation), self.id);
+        self.stop(ShutdownCause::Reload);
+    }
+
+    fn stop(&self, cause: ShutdownCause) {
+        let (Some(process), Some(running)) = (self.process, self.running()) else { return };
+        let incarnation = Arc::clone(&self.incarnation);
         drop(spawn(process, async move {
-            let state = running.raft.state();
-            if relay.prepare_reload(&state).await {
-                running.end(me).await;
-                relay.retire(&state).await;
+            if cause != ShutdownCause::Reload || running.admit_reload().await.is_ok() {
+                running.shut_down(cause).await;
                 *incarnation.lock() = NodeProcessState::Ended;
             }
         }));
@@ -206,7 +197,7 @@ impl Node {
     /// Reads from the consensus, if it is running, without cloning its handle.
     pub(crate) fn peek<T>(&self, look: impl FnOnce(&Raft) -> T) -> Option<T> {
         match &*self.process_state() {
-            NodeProcessState::Running(running) => Some(look(&running.raft)),
+            NodeProcessState::Running(running) => Some(look(&running.context.raft)),
             _ => None,
         }
     }
@@ -222,7 +213,7 @@ impl Node {
     /// Returns the reason why the consensus stopped, now or at its start.
     pub(crate) fn stop_reason(&self) -> Option<RaftStopReason> {
         match &*self.process_state() {
-            NodeProcessState::Running(running) => running.raft.status().borrow().stopped.clone(),
+            NodeProcessState::Running(running) => running.context.raft.status().borrow().stopped.clone(),
             NodeProcessState::Refused(RaftStartError::Stopped(reason)) => Some(reason.clone()),
             _ => None,
         }
@@ -246,7 +237,7 @@ impl Node {
 
     /// Whether a graceful shutdown is in progress.
     pub(crate) fn is_ending(&self) -> bool {
-        matches!(&*self.process_state(), NodeProcessState::Running(running) if running.is_ending())
+        matches!(&*self.process_state(), NodeProcessState::Running(running) if running.context.is_draining())
     }
 
     /// Whether a graceful shutdown has finished.

@@ -38,8 +38,6 @@ impl SimulationRun {
         let id = self.nodes[node].id;
         let (Some(raft), Some(process)) = (self.nodes[node].raft(), self.nodes[node].process) else { return };
         if self.random.u32(..100) < self.plan.operator_requests {
-            // An operator may pause moves, or move an address to any node.
-            self.liveness.excuse(Executor::now() + PAUSE_MAX);
             return self.event(Self::send_operator_request);
         }
         if self.random.u32(..100) < self.plan.behaviour.restless && self.provider.is_used() {
@@ -69,6 +67,7 @@ impl SimulationRun {
     fn send_operator_request(&mut self, number: u64) {
         let Some((raft, controller_task, process)) = self.some_leader() else { return };
         if self.random.u32(..8) == 0 {
+            self.liveness.restart(Executor::now());
             return self.transfer(number, raft, process);
         }
         let ips = &self.plan.spec.floating_ips;
@@ -84,7 +83,10 @@ impl SimulationRun {
                 let overrides = SafetyRule::ALL.into_iter().filter(|_| self.random.u32(..8) == 0).collect();
                 OperatorAction::Move(MoveRequest { ip, kind, to, overrides })
             }
-            6 => OperatorAction::Abort { ip, detail: "changed my mind".to_owned() },
+            6 => {
+                self.liveness.restart(Executor::now());
+                OperatorAction::Abort { ip, detail: "changed my mind".to_owned() }
+            }
             7 => OperatorAction::Pause {
                 duration: Some(Duration::from_nanos(self.random.u64(MS..PAUSE_MAX))),
                 reason: "work".to_owned(),
@@ -152,7 +154,7 @@ impl SimulationRun {
         let leads = |node: &&Node| node.raft().is_some_and(|raft| raft.status().borrow().is_leader);
         let leader = self.nodes.iter().find(leads)?;
         let running = leader.running()?;
-        Some((running.raft, running.controller_task, leader.process?))
+        Some((running.context.raft.clone(), running.context.controller_task.clone(), leader.process?))
     }
 
     /// Asks a node that believes it leads to retire the old node and add the new one. The membership

@@ -1,32 +1,28 @@
-//! A node's measurements of the paths between clients and the hosts. The nodes' real code judges the large probes.
+//! The network of one host, as its kernel shows it. The node's own code chooses the probes, and judges their results.
 
-use super::external_probes::WAY_MAX;
 use super::kernel::Kernel;
 use super::net::Net;
-use super::probe_model::{ProbeModel, ProbeResults};
-use crate::cluster::faults::obstacles::Obstacle;
-use crate::runtime::{Raft, SimRuntime};
-use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use super::probe_model::ProbeModel;
+use crate::cluster::faults::obstacles::{Distance, Obstacle};
+use crate::runtime::{Executor, SimRuntime};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
-use tokio::sync::watch;
-use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_cluster_tasks::{
-    PATH_CHECK_INTERVAL, PATH_PROBE_INTERVAL, PATH_PROBE_TIMEOUT, ProbeOutcome, ProbeSize, probe_path,
+    HostNetwork, HostSurvey, PATH_PROBE_TIMEOUT, ProbeOutcome, ProbeSender, ProbeSize, ProbeTarget, Responder,
 };
 use twinsite_consensus::AsyncRuntime;
-use twinsite_controller::{ObserverView, PathFault, PathQuality, PathView};
+use twinsite_floating_ip::ClientPath;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{ClusterSpec, FloatingIpName, NodeId, State, Token};
+use twinsite_model::{ClusterName, ClusterSpec, Incarnation, NodeId};
 
-/// The results of one node.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct SimPaths {
-    pub(crate) own: PathView,
-    pub(crate) observed: BTreeMap<FloatingIpName, ObserverView>,
-    pub(crate) reaches_no_upstream: bool,
-}
+/// Maximum one-way delay of a probe.
+const WAY_MAX: Duration = Duration::from_millis(20);
+/// The hosts' own addresses are this one plus the node's ID.
+const PUBLIC_HOSTS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
+const PRIVATE_HOSTS: Ipv4Addr = Ipv4Addr::new(10, 200, 0, 0);
 
 /// The way in which the candidates' own public addresses respond to probes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,138 +37,116 @@ pub(crate) enum HostProbes {
     Answered,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Target {
-    Floating(FloatingIpName, Token),
-    Host(NodeId),
+impl HostProbes {
+    pub(crate) const fn respond(self) -> bool {
+        matches!(self, Self::Refused | Self::Answered)
+    }
 }
 
-/// The inputs of one node's measurements.
+/// One host's place in the network.
 #[derive(Clone)]
-pub(crate) struct PathMonitor {
+pub(crate) struct SimNetwork {
     pub(crate) me: NodeId,
+    pub(crate) cluster: ClusterName,
     pub(crate) sight: ProbeModel,
     pub(crate) net: Net,
     pub(crate) kernel: Kernel,
     pub(crate) host_probes: HostProbes,
-    pub(crate) peers_heard: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
-type Series = BTreeMap<Target, (watch::Receiver<PathQuality>, DropGuard)>;
-
-impl PathMonitor {
-    /// Measures until the node's process ends.
-    pub(crate) fn start(
-        self,
-        raft: Raft,
-        outside: watch::Receiver<ProbeResults>,
-    ) -> watch::Receiver<SimPaths> {
-        let (found, receiver) = watch::channel(SimPaths::default());
-        drop(SimRuntime::spawn(async move {
-            let (mut series, mut has_reached, mut had_route) = (Series::new(), BTreeSet::new(), false);
-            loop {
-                let obstacle = self.kernel.obstacle();
-                let broken = |fault: PathFault| PathView::Broken { fault, why: fault.as_str().to_owned() };
-                let own = match obstacle {
-                    Some(Obstacle::NoCarrier) => broken(PathFault::NoCarrier),
-                    Some(Obstacle::NoRoute) if had_route => broken(PathFault::LostRoute),
-                    Some(Obstacle::NoRoute) => broken(PathFault::NoRoute),
-                    Some(Obstacle::GatewayDrops) if self.host_probes == HostProbes::OnlyTarget => {
-                        broken(PathFault::TargetSilent)
-                    }
-                    Some(Obstacle::TargetDead) => broken(PathFault::TargetSilent),
-                    Some(Obstacle::Unmeasured) => PathView::Unknown,
-                    _ => PathView::Good,
-                };
-                had_route |= own == PathView::Good;
-                has_reached.extend(
-                    outside.borrow().iter().filter(|(_, it)| it.token().is_some()).map(|(ip, _)| ip.clone()),
-                );
-                let observed = self.observe(&raft.state(), &mut series, &has_reached);
-                let now =
-                    SimPaths { own, observed, reaches_no_upstream: obstacle == Some(Obstacle::NoUpstreams) };
-                found.send_if_modified(|known| std::mem::replace(known, now) != *known);
-                SimRuntime::sleep(PATH_CHECK_INTERVAL).await;
-            }
-        }));
-        receiver
+impl HostNetwork for SimNetwork {
+    fn remote_address(&self, address: SocketAddr) -> Option<IpAddr> {
+        Some(address.ip())
     }
 
-    fn observe(
-        &self,
-        state: &State,
-        series: &mut Series,
-        has_reached: &BTreeSet<FloatingIpName>,
-    ) -> BTreeMap<FloatingIpName, ObserverView> {
-        let (mut before, mut views) = (std::mem::take(series), BTreeMap::new());
-        for (spec, ip) in
-            state.spec.iter().flat_map(|spec| spec.floating_ips.iter().map(move |ip| (spec, ip)))
-        {
-            let beyond_router = Some(self.sight.is_far(self.me));
-            let mut view = ObserverView {
-                beyond_router,
-                has_reached: has_reached.contains(&ip.name),
-                ..ObserverView::default()
-            };
-            for target in self.targets(state, spec, ip) {
-                let running = || before.remove(&target).unwrap_or_else(|| self.start_series(target.clone()));
-                let quality = *series.entry(target.clone()).or_insert_with(running).0.borrow();
-                match target {
-                    Target::Floating(..) => view.quality = quality,
-                    Target::Host(node) => view.candidates.extend([(node, quality)]),
-                }
-            }
-            views.insert(ip.name.clone(), view);
-        }
-        views
+    fn survey(&mut self, _: &ClusterSpec, _: bool) -> HostSurvey {
+        let addresses = self.public_addresses(self.me).into_iter().collect();
+        HostSurvey { addresses, is_busy: self.kernel.obstacle() == Some(Obstacle::Busy) }
     }
 
-    fn targets(&self, state: &State, spec: &ClusterSpec, ip: &FloatingIpSpec) -> Vec<Target> {
-        let owner = state.owner(&ip.name);
-        let is_here = owner.is_some_and(|owner| owner.node == self.me)
-            || (ip.provider.is_routed() && spec.candidates(ip).any(|node| node.id == self.me));
-        if is_here || spec.node(self.me).is_none_or(|node| !node.kind.votes()) {
-            return Vec::new();
-        }
-        let heard = self.peers_heard.lock();
-        let hosts = spec.candidates(ip).filter(|node| {
-            heard.contains(&node.id) && matches!(self.host_probes, HostProbes::Refused | HostProbes::Answered)
-        });
-        let floating = owner.map(|owner| Target::Floating(ip.name.clone(), owner.token));
-        hosts.map(|node| Target::Host(node.id)).chain(floating).collect()
+    fn public_addresses(&self, node: NodeId) -> Vec<IpAddr> {
+        let first = if self.host_probes.respond() { PUBLIC_HOSTS } else { PRIVATE_HOSTS };
+        vec![Ipv4Addr::from_bits(first.to_bits() + node.0 as u32).into()]
     }
 
-    fn start_series(&self, target: Target) -> (watch::Receiver<PathQuality>, DropGuard) {
-        let ((publish, quality), stop) = (watch::channel(PathQuality::Unknown), CancellationToken::new());
-        let (this, stopped) = (self.clone(), stop.clone());
-        drop(SimRuntime::spawn(async move {
-            let publish = |quality| publish.send_modify(|known| *known = quality);
-            let series =
-                probe_path::<SimRuntime, _>(|| PATH_PROBE_INTERVAL, |size| this.send(&target, size), publish);
-            stopped.run_until_cancelled(series).await;
-        }));
-        (quality, stop.drop_guard())
+    fn is_beyond_router(&self, _: IpAddr) -> Option<bool> {
+        let is_far = self.sight.is_far(self.me);
+        let has_route = !matches!(self.kernel.obstacle(), Some(Obstacle::NoCarrier | Obstacle::NoRoute));
+        (has_route || !is_far).then_some(is_far)
     }
 
-    async fn send(&self, target: &Target, size: ProbeSize) -> ProbeOutcome {
-        let is_open = |host| self.net.is_open(self.me, host);
-        let (host, is_small) = match target {
-            Target::Floating(ip, _) => {
-                (self.sight.answers(ip, self.me, is_open).map(|(node, _)| node), false)
-            }
-            Target::Host(host) => (
-                Some(*host).filter(|host| is_open(*host) && self.sight.connects(self.me, *host)),
-                self.host_probes == HostProbes::Refused,
-            ),
+    fn client_paths(&mut self, ips: &[&FloatingIpSpec]) -> Vec<ClientPath> {
+        let path = match self.kernel.obstacle() {
+            Some(Obstacle::NoCarrier) => ClientPath::NoCarrier("no carrier".to_owned()),
+            Some(Obstacle::NoRoute) => ClientPath::NoRoute("no route".to_owned()),
+            Some(Obstacle::Unmeasured) => ClientPath::Unknown,
+            _ => ClientPath::Good,
         };
-        let outcome = match host {
+        vec![path; ips.len()]
+    }
+
+    /// The observations derive the traffic from the obstacles.
+    fn measure_traffic(&mut self, _: &BTreeSet<SocketAddr>) {}
+}
+
+impl ProbeSender for SimNetwork {
+    fn resolve(&self, address: SocketAddr) -> SocketAddr {
+        address
+    }
+
+    fn identify(&self, address: SocketAddr, timeout: Duration) -> BoxFuture<'_, Result<Responder, String>> {
+        async move {
+            let mut random = Executor::random();
+            let [there, back] = [(); 2].map(|()| WAY_MAX.mul_f64(random.f64()));
+            SimRuntime::sleep(there).await;
+            let answer = self.sight.answers(address, self.me, |host| self.net.is_open(self.me, host));
+            // A router may report the failure, or else the probe times out.
+            let is_dropped = answer.is_none() && random.bool();
+            SimRuntime::sleep(if is_dropped { timeout.saturating_sub(there) } else { back }).await;
+            let (node, token) = answer.ok_or_else(|| "no response".to_owned())?;
+            Ok(Responder { cluster: self.cluster.to_string(), node, token, incarnation: Incarnation(1) })
+        }
+        .boxed()
+    }
+
+    fn connect(&self, address: SocketAddr, timeout: Duration) -> BoxFuture<'_, Result<(), String>> {
+        self.identify(address, timeout).map(|responder| responder.map(drop)).boxed()
+    }
+
+    fn probe_path(&self, target: ProbeTarget, size: ProbeSize) -> BoxFuture<'_, ProbeOutcome> {
+        let outcome = self.outcome(target, size);
+        let takes = if outcome == ProbeOutcome::Complete { 4 * WAY_MAX } else { PATH_PROBE_TIMEOUT };
+        SimRuntime::sleep(takes).map(move |()| outcome).boxed()
+    }
+}
+
+impl SimNetwork {
+    fn outcome(&self, target: ProbeTarget, size: ProbeSize) -> ProbeOutcome {
+        let is_open = |host| self.net.is_open(self.me, host);
+        let own_address = |at: SocketAddr| {
+            let IpAddr::V4(address) = at.ip() else { return None };
+            let host = NodeId(u64::from(address.to_bits() - PUBLIC_HOSTS.to_bits()));
+            (is_open(host) && self.sight.connects(self.me, host, at.port())).then_some(host)
+        };
+        let (host, has_large_packets) = match target {
+            ProbeTarget::Floating(at, _) => {
+                (self.sight.answers(at, self.me, is_open).map(|(node, _)| node), true)
+            }
+            ProbeTarget::Host(at) => (own_address(at), self.host_probes == HostProbes::Answered),
+            ProbeTarget::HostPort(at) => (own_address(at), false),
+            ProbeTarget::Handshake(_) | ProbeTarget::HandshakeFrom(..) => {
+                // `Unreached` concerns only incoming connections.
+                let fails = |it: Obstacle| {
+                    it == Obstacle::TargetDead || it != Obstacle::Unreached && it.cuts_off(Distance::Routed)
+                };
+                (Some(self.me).filter(|_| !self.kernel.obstacle().is_some_and(fails)), false)
+            }
+        };
+        match host {
             None => ProbeOutcome::Unconnected,
-            Some(_) if is_small || size == ProbeSize::Small => ProbeOutcome::Complete,
+            Some(_) if !has_large_packets || size == ProbeSize::Small => ProbeOutcome::Complete,
             Some(host) if self.sight.carries_large_packets([self.me, host]) => ProbeOutcome::Complete,
             Some(_) => ProbeOutcome::Connected,
-        };
-        let took: Duration = if outcome == ProbeOutcome::Complete { 4 * WAY_MAX } else { PATH_PROBE_TIMEOUT };
-        SimRuntime::sleep(took).await;
-        outcome
+        }
     }
 }

@@ -6,12 +6,11 @@ use crate::cluster::faults::obstacles::{Distance, Obstacle};
 use crate::runtime::{Executor, SimRuntime};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_consensus::AsyncRuntime;
-use twinsite_controller::OutsideView;
 use twinsite_model::{ClusterSpec, FloatingIpName, NodeId, SiteName, Token, UpstreamName};
 
 /// Maximum time for probes to detect a change.
@@ -19,6 +18,8 @@ const NOTICED_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// Share of the handshakes that fail on a link that loses a fifth of its packets.
 const LOST_PERCENT: u32 = 36;
+/// Share of the large probes that a congested link loses.
+const CONGESTED_PERCENT: u32 = 70;
 
 pub(crate) type Health = BTreeMap<UpstreamName, bool>;
 
@@ -41,6 +42,8 @@ struct Machines {
     sites: BTreeMap<NodeId, SiteName>,
     /// The sites beyond the router.
     far_sites: BTreeSet<SiteName>,
+    /// The service ports, which all addresses share.
+    ports: Vec<u16>,
 }
 
 impl Machines {
@@ -53,7 +56,7 @@ impl Machines {
     }
 
     /// Whether an observer can open a connection to a host. A host's connection to itself passes no obstacle.
-    fn connects(&self, observer: NodeId, host: NodeId) -> bool {
+    fn connects(&self, observer: NodeId, host: NodeId, port: u16) -> bool {
         let distance = match self.sites.get(&observer) {
             _ if self.is_far(observer) => Distance::Routed,
             site if site == self.sites.get(&host) => Distance::Site,
@@ -69,7 +72,7 @@ impl Machines {
             || !(is_blind
                 || is_banned
                 || is_lost
-                || self.obstacle(host).is_some_and(|it| it.refuses_connections(distance)))
+                || self.obstacle(host).is_some_and(|it| it.refuses_connections(distance, port, &self.ports)))
     }
 }
 
@@ -79,7 +82,8 @@ impl ProbeModel {
         let health = spec.upstreams.iter().map(|upstream| (upstream.name.clone(), true)).collect();
         let addresses = spec.floating_ips.iter().map(|ip| (ip.address, ip.name.clone())).collect();
         let far_sites = spec.sites.iter().filter(|site| site.witness).map(|site| site.name.clone()).collect();
-        let machines = Machines { addresses, far_sites, ..Machines::default() };
+        let ports = spec.floating_ips.first().map(|ip| ip.ports.clone()).unwrap_or_default();
+        let machines = Machines { addresses, far_sites, ports, ..Machines::default() };
         Self { health: watch::Sender::new(health), provider, machines: Arc::new(Mutex::new(machines)) }
     }
 
@@ -104,16 +108,17 @@ impl ProbeModel {
     /// Returns the node that answers an observer's probe of an address, among the nodes that the observer reaches.
     pub(crate) fn answers(
         &self,
-        ip: &FloatingIpName,
+        address: SocketAddr,
         observer: NodeId,
         is_reached: impl Fn(NodeId) -> bool,
     ) -> Option<(NodeId, Token)> {
         let machines = self.machines();
+        let ip = machines.addresses.get(&address.ip())?;
         // Packets to a routed address reach one machine only, even if others would answer.
         let routed = self.provider.routing(ip);
         let is_routed = |node: NodeId| routed.as_ref().is_none_or(|routed| routed.to == Some(node));
         let reached = machines.now.iter().filter(|(node, _)| is_routed(**node) && is_reached(**node));
-        let mut reached = reached.filter(|(node, _)| machines.connects(observer, **node));
+        let mut reached = reached.filter(|(node, _)| machines.connects(observer, **node, address.port()));
         reached.find_map(|(node, (_, kernel))| Some((*node, kernel.answers(ip)?.0)))
     }
 
@@ -123,9 +128,9 @@ impl ProbeModel {
     }
 
     /// Whether an observer can open a connection to a host's own address.
-    pub(crate) fn connects(&self, observer: NodeId, host: NodeId) -> bool {
+    pub(crate) fn connects(&self, observer: NodeId, host: NodeId, port: u16) -> bool {
         let machines = self.machines();
-        machines.connects(observer, host) && machines.obstacle(host) != Some(Obstacle::HidesOwnAddress)
+        machines.connects(observer, host, port) && machines.obstacle(host) != Some(Obstacle::HidesOwnAddress)
     }
 
     /// Whether clients open connections. They only use open ones while an observer is at fault, which is the harder case.
@@ -136,9 +141,13 @@ impl ProbeModel {
         })
     }
 
-    /// Whether large packets pass between two hosts.
+    /// Whether the large packets of a probe pass between two hosts.
     pub(crate) fn carries_large_packets(&self, hosts: [NodeId; 2]) -> bool {
-        hosts.iter().all(|host| self.machines().obstacle(*host) != Some(Obstacle::BlackHole))
+        hosts.iter().all(|host| match self.machines().obstacle(*host) {
+            Some(Obstacle::BlackHole) => false,
+            Some(Obstacle::Busy) => Executor::random().u32(..100) >= CONGESTED_PERCENT,
+            _ => true,
+        })
     }
 
     /// The newest token under which a node of this site has ever answered for an address, if it is a floating one.
@@ -180,6 +189,3 @@ impl ProbeModel {
         opinions
     }
 }
-
-/// The latest probe result of each address.
-pub(crate) type ProbeResults = BTreeMap<FloatingIpName, OutsideView>;

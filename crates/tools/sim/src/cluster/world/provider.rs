@@ -111,6 +111,8 @@ struct SimProviderState {
     addresses: BTreeMap<FloatingIpName, Address>,
     /// The nodes that cannot reach the provider.
     away_from: BTreeSet<NodeId>,
+    /// The duration of the next task, if it is to be slow.
+    next_task: Option<Duration>,
     well: bool,
     random: fastrand::Rng,
     violation: Option<Violation>,
@@ -129,6 +131,7 @@ impl SimProvider {
             behaviour,
             addresses,
             away_from: BTreeSet::new(),
+            next_task: None,
             well: false,
             random: Executor::random(),
             violation: None,
@@ -169,6 +172,16 @@ impl SimProvider {
         let Some(address) = inside.addresses.get(ip) else { return false };
         let mut before = address.before.iter().filter(|(until, _)| *until >= since);
         address.to.is_some_and(&is_one) || before.any(|(_, node)| is_one(*node))
+    }
+
+    /// Returns the time at which an address last left a node.
+    pub(crate) fn changed_at(&self, ip: &FloatingIpName) -> Option<TrueTime> {
+        self.state().addresses.get(ip)?.before.last().map(|(until, _)| *until)
+    }
+
+    /// Makes the next task take this long.
+    pub(crate) fn slow_down(&self, task: Duration) {
+        self.state().next_task = Some(task);
     }
 
     /// Sets the nodes that cannot reach the provider.
@@ -227,7 +240,7 @@ impl SimProvider {
     fn arrives(&self, ip: &FloatingIpName, call: &ProviderCall) -> Result<(), RoutedError> {
         let mut inside = self.state();
         let well = inside.well;
-        let SimProviderState { behaviour, addresses, random, counts, .. } = &mut *inside;
+        let SimProviderState { behaviour, addresses, random, counts, next_task, .. } = &mut *inside;
         let Some(address) = addresses.get_mut(ip) else {
             return Err(RoutedError::Refused("no such address".to_owned()));
         };
@@ -246,6 +259,7 @@ impl SimProvider {
         counts.tasks_twice += u64::from(twice && !fails && !hangs);
         address.tasks += 1;
         let works = random.u64(..=nanos(if hangs { ENDED_BY_PEOPLE } else { behaviour.task_max }));
+        let works = next_task.take().map_or(works, nanos);
         let again = random.u64(..=nanos(2 * behaviour.task_max));
         let (provider, ip, to) = (self.clone(), ip.clone(), call.to);
         drop(inside);

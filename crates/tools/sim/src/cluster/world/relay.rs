@@ -2,6 +2,7 @@
 
 use super::kernel::Kernel;
 use super::net::Net;
+use crate::clock::{TrueTime, nanos};
 use crate::runtime::{Executor, ProcessId, SimRuntime, spawn};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -19,14 +20,14 @@ use twinsite_cluster_tasks::{
 };
 use twinsite_consensus::AsyncRuntime;
 use twinsite_floating_ip::{ConnectionTuple, Flow, IceCheck};
-use twinsite_model::{ClusterSpec, FloatingIpName, NodeId, State, Token};
+use twinsite_model::{ClusterSpec, FloatingIpName, NodeId, Token};
 
 pub(super) const ACK: u8 = 0x10;
 const RST: u8 = 0x04;
 /// Pause between two attempts of TCP on a cut link.
 const RETRANSMIT: Duration = Duration::from_millis(50);
-/// Time for the last step of a handover, if no lease limits it.
-const FINISH_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time within which a handover finds a new connection, on a slow clock.
+const SWEEP_MAX: Duration = Duration::from_millis(25);
 
 /// A packet from a floating IP that a host has put on the network.
 pub(super) struct SentPacket {
@@ -45,8 +46,19 @@ pub(super) struct RelayWorld {
     /// The running processes, oldest first.
     pub(super) processes: Mutex<Vec<Weak<RelayProcess>>>,
     pub(super) sent: Mutex<Vec<SentPacket>>,
+    /// The newest token of each routed address under which the owner has sent tickle ACKs.
+    pub(super) tickled: Mutex<BTreeMap<FloatingIpName, Token>>,
+    /// Time for which each message between two relays waits, as on a busy host. The cluster's messages have priority.
+    pub(super) lag: Duration,
     /// The seeded bug: a socket counts as bound, but is not.
     pub(super) binds_nothing: bool,
+}
+
+impl RelayWorld {
+    /// Returns the longest time until the next owner knows a new connection. Its message may wait for two others.
+    pub(super) fn listing_time(&self) -> TrueTime {
+        nanos(SWEEP_MAX) + 3 * (nanos(self.lag) + self.net.conditions().delay_max)
+    }
 }
 
 pub(super) struct Socket {
@@ -152,46 +164,29 @@ impl RelayProcess {
         drop(spawn(self.process, async move { relay.dispatch(&packet, SimRuntime::boot_now()) }));
     }
 
-    /// Closes the listener, and all connections of an address that `handover` does not keep.
-    pub(super) async fn close(&self, ip: &FloatingIpName, handover: impl Future<Output = bool>) {
+    pub(super) fn close_listener(&self, ip: &FloatingIpName) {
         if let Some(token) = self.host.kernel.has_answered(ip) {
             self.closed.lock().insert(ip.clone(), token);
         }
-        handover.await;
+    }
+
+    /// Returns the addresses with connections that depend on a lease or a route.
+    pub(super) fn served(&self) -> Vec<FloatingIpName> {
+        self.host.world.names.values().filter(|ip| !self.host.attached(ip).is_empty()).cloned().collect()
+    }
+
+    /// Closes the connections of an address that are not kept.
+    pub(super) fn close_attached(&self, ip: &FloatingIpName) {
         self.host.attached(ip).iter().for_each(|socket| socket.abort());
     }
 
-    /// Keeps or closes the connections of a routed address, whose packets no longer come here.
-    pub(super) fn route_ended(self: &Arc<Self>, ip: &FloatingIpName) -> impl Future<Output = ()> + use<> {
-        let (this, ip) = (Arc::clone(self), ip.clone());
-        let handover = self.relay.finish_handover::<SimRuntime>(&ip, FINISH_TIMEOUT);
-        async move { this.close(&ip, handover).await }
-    }
-
-    /// Hands over the connections of all own addresses. Returns whether the node may stop for a reload.
-    pub(super) async fn prepare_reload(&self, state: &State) -> bool {
-        let Some(spec) = &state.spec else { return false };
-        for ip in
-            spec.floating_ips.iter().filter(|ip| state.owner(&ip.name).is_some_and(|it| it.node == self.node))
-        {
-            let targets = spec.candidates(ip).map(|node| node.id).filter(|node| *node != self.node);
-            self.relay.begin_handover::<SimRuntime>(ip, targets.collect());
-            if self.relay.prepared(&ip.name).await != Some(Ok(())) {
-                self.relay.cancel_handovers();
-                return false;
-            }
-        }
-        true
-    }
-
-    /// Continues without the node, which has stopped for a reload.
-    pub(super) async fn retire(self: &Arc<Self>, state: &State) {
+    /// Accepts no further connection, because a successor follows.
+    pub(super) fn retire(&self) {
         self.is_retired.store(true, Ordering::Relaxed);
-        let Some(spec) = &state.spec else { return };
-        for ip in spec.floating_ips.iter().filter(|ip| ip.provider.is_routed()) {
-            self.route_ended(&ip.name).await;
-        }
-        self.relay.retire();
+    }
+
+    pub(super) fn record_tickle(&self, ip: &FloatingIpName, token: Token) {
+        self.host.world.tickled.lock().insert(ip.clone(), token);
     }
 }
 
@@ -291,8 +286,8 @@ impl RelayDialer for Host {
             drop(spawn(listener.process, async move {
                 relay.serve::<SimRuntime>(accepted, from, Some(SimRuntime::boot_now())).await;
             }));
-            drop(spawn(ProcessId::WORLD, pump(world.net.clone(), [from, to], near.receiver, far.sender)));
-            drop(spawn(ProcessId::WORLD, pump(world.net.clone(), [to, from], far.receiver, near.sender)));
+            drop(spawn(ProcessId::WORLD, pump(Arc::clone(&world), [from, to], near.receiver, far.sender)));
+            drop(spawn(ProcessId::WORLD, pump(world, [to, from], far.receiver, near.sender)));
             Some(own)
         }
         .boxed()
@@ -301,14 +296,15 @@ impl RelayDialer for Host {
 
 /// Carries one direction of a TCP connection, and at last its close.
 async fn pump(
-    net: Net,
+    world: Arc<RelayWorld>,
     [from, to]: [NodeId; 2],
     mut input: mpsc::Receiver<RelayMessage>,
     output: mpsc::Sender<RelayMessage>,
 ) {
     loop {
         let message = input.recv().await;
-        travel(&net, from, to).await;
+        SimRuntime::sleep(world.lag).await;
+        travel(&world.net, from, to).await;
         let Some(message) = message else { return };
         if output.send(message).await.is_err() {
             return;

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use twinsite_consensus::AsyncRuntime;
 use twinsite_consensus::runtime::traits::Instant;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{Event, NodeId, RoomKey, SiteName, State, UpstreamName, Verdict, rendezvous};
+use twinsite_model::{NodeId, RoomKey, SiteName, State, UpstreamName, Verdict, rendezvous};
 use twinsite_rooms::{
     ClusterView, EmbeddedStore, NodeConnections, PinEvent, PinStore, PlacementSource, Sessions,
     SessionsOptions,
@@ -63,7 +63,6 @@ fn known_everywhere_after(keep_interval: Duration) -> TrueTime {
 /// The rooms of one node incarnation.
 #[derive(Clone)]
 pub(crate) struct Rooms {
-    pub(crate) me: NodeId,
     pub(crate) sessions: Sessions,
     tunnels: Arc<Mutex<Tunnels>>,
     known_everywhere_after: TrueTime,
@@ -94,7 +93,6 @@ impl Meetings {
         let sessions =
             Sessions::start_on(Arc::new(ProcessRuntime(process)), options, store, spread, view.clone());
         let rooms = Rooms {
-            me: end.node,
             sessions,
             tunnels: Arc::default(),
             known_everywhere_after: known_everywhere_after(self.keep_interval),
@@ -141,22 +139,6 @@ impl Rooms {
         let mut known = self.known.lock();
         for update in self.sessions.snapshot() {
             known.entry(update.room).or_insert_with(Executor::now);
-        }
-    }
-
-    /// Marks all upstreams as lost, because the node cannot know which ones failed meanwhile.
-    pub(crate) fn mark_all_upstreams_lost(&self, state: &State) {
-        for upstream in state.spec.iter().flat_map(|spec| &spec.upstreams) {
-            self.sessions.upstream_lost(&upstream.name);
-        }
-    }
-
-    /// Marks upstreams with an unhealthy verdict as lost, so that their rooms are looked up again, as in production.
-    pub(crate) fn handle_events(&self, events: &[Event]) {
-        for event in events {
-            if let Event::VerdictChanged { upstream, to: Verdict::Unhealthy, .. } = event {
-                self.sessions.upstream_lost(upstream);
-            }
         }
     }
 }

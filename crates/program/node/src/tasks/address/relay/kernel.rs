@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
-use twinsite_cluster_tasks::{ClientSockets, KeptSocket, Relay, RelayKernel};
+use twinsite_cluster_tasks::{ClientSockets, KeptSocket, Relay, RelayKernel, record_success};
 use twinsite_floating_ip::{ConnectionTuple, Flow, IceCheck, RelayDevice, boot_now, tickle_clients};
 use twinsite_model::FloatingIpName;
 use twinsite_proxy::{ClientSocket, Proxy};
@@ -46,6 +46,7 @@ impl HostKernel {
                 Ok(length) => relay.dispatch(&buffer[..length], boot_now()),
                 Err(error) => return tracing::error!(%error, "the relay's device is gone; restart the node"),
             }
+            record_success();
         }
     }
 }

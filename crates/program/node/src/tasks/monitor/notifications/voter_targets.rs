@@ -15,23 +15,23 @@ const LIST_INTERVAL: Duration = Duration::from_secs(5);
 /// Keeps the dispatcher's targets equal to those of all voters together. Never returns.
 pub(super) async fn follow(shared: &NodeShared, local: &LocalTargets, dispatcher: &NotificationDispatcher) {
     let mut known = BTreeMap::new();
-    dispatcher.set_targets(senders(local, &known, &shared.peers));
+    dispatcher.set_targets(senders(local, &known, &shared.node.peers));
     loop {
         let others = other_voters(shared);
-        let lists = join_all(others.iter().map(|node| shared.peers.list_targets(*node))).await;
+        let lists = join_all(others.iter().map(|node| shared.node.peers.list_targets(*node))).await;
         // An unreachable voter keeps its last list, so that the messages for its targets wait.
         known.retain(|node, _| others.contains(node));
         known.extend(others.into_iter().zip(lists).filter_map(|(node, keys)| Some((node, keys.ok()?))));
-        dispatcher.set_targets(senders(local, &known, &shared.peers));
+        dispatcher.set_targets(senders(local, &known, &shared.node.peers));
         tokio::time::sleep(LIST_INTERVAL).await;
     }
 }
 
 /// Returns an empty list on a node that cannot lead.
 fn other_voters(shared: &NodeShared) -> Vec<NodeId> {
-    let state = shared.raft.state();
+    let state = shared.node.raft.state();
     let voters = state.spec.iter().flat_map(|spec| &spec.nodes).filter(|node| node.kind.votes());
-    let (me, others): (Vec<_>, Vec<_>) = voters.map(|node| node.id).partition(|node| *node == shared.me);
+    let (me, others): (Vec<_>, Vec<_>) = voters.map(|node| node.id).partition(|node| *node == shared.node.me);
     if me.is_empty() { Vec::new() } else { others }
 }
 

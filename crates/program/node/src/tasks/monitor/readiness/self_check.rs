@@ -31,12 +31,12 @@ async fn check_host(shared: &NodeShared, data: &Path) {
     let mut steps = StepDetector::default();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        shared.faults.set(FaultKind::Disk, disk.update(disk_check.problem()));
+        shared.node.faults.set(FaultKind::Disk, disk.update(disk_check.problem()));
         let problem = descriptors::problem();
-        shared.faults.set(FaultKind::Descriptors, descriptors.update(problem));
+        shared.node.faults.set(FaultKind::Descriptors, descriptors.update(problem));
         let verdict = clock::check(shared, &mut steps);
         if verdict != ClockVerdict::Unknown {
-            shared.faults.set(FaultKind::Clock, clock.update(verdict.problem()));
+            shared.node.faults.set(FaultKind::Clock, clock.update(verdict.problem()));
         }
     }
 }

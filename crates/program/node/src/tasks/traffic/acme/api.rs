@@ -85,7 +85,7 @@ impl NodeBackend {
         hosts: &[String],
     ) -> Result<Revision, ApiError> {
         self.require_leader()?;
-        let mut certificates = ordered(&self.shared.raft.state())?;
+        let mut certificates = ordered(&self.shared.node.raft.state())?;
         let names = |certificate: &HostNames, host: &String| certificate.covers_all(&host.clone().into());
         if let Some(unknown) = hosts.iter().find(|host| !certificates.iter().any(|it| names(it, host))) {
             return Err(invalid(Refusal::UnknownCertificate(unknown.clone().into()).to_string()));
@@ -107,7 +107,7 @@ impl NodeBackend {
         key: String,
     ) -> Result<Revision, ApiError> {
         self.require_leader()?;
-        let (ordered, now) = (ordered(&self.shared.raft.state())?, TokioRuntime::wall_now());
+        let (ordered, now) = (ordered(&self.shared.node.raft.state())?, TokioRuntime::wall_now());
         let tidy =
             |pem: &str| twinsite_diagnostics::tidy_pem(pem).map_err(|problem| invalid(problem.to_owned()));
         let key = PrivateKey::from_pem(tidy(&key)?).map_err(|problem| invalid(format!("key: {problem}")))?;

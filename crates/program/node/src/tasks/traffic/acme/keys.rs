@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use twinsite_acme::PrivateKey;
+use twinsite_cluster_tasks::record_success;
 use twinsite_model::acme::KeyId;
 use twinsite_model::{NodeId, State};
 
@@ -19,7 +20,7 @@ pub(super) const CALL_TIMEOUT: Duration = Duration::from_millis(900);
 const SWEEP_INTERVAL: Duration = Duration::from_hours(1);
 
 fn other_serving_nodes(shared: &NodeShared) -> Vec<NodeId> {
-    serving_nodes(&shared.raft.state()).into_iter().filter(|node| *node != shared.me).collect()
+    serving_nodes(&shared.node.raft.state()).into_iter().filter(|node| *node != shared.node.me).collect()
 }
 
 /// Stores a key on this node, unless it is a witness, and on the reachable serving nodes.
@@ -29,7 +30,8 @@ pub(super) async fn share(shared: &NodeShared, key: &PrivateKey) -> Result<(), S
         on_store(store, move |store| store.put(&key)).await?;
     }
     let others = other_serving_nodes(shared);
-    let results = join_all(others.iter().map(|node| shared.peers.put_key(*node, key, CALL_TIMEOUT))).await;
+    let results =
+        join_all(others.iter().map(|node| shared.node.peers.put_key(*node, key, CALL_TIMEOUT))).await;
     for error in results.iter().filter_map(|result| result.as_ref().err()) {
         tracing::info!(%error, "private key not delivered; the node will fetch it");
     }
@@ -51,7 +53,8 @@ pub(super) async fn find(shared: &NodeShared, id: &KeyId, wait: Duration) -> Opt
             return Some(key);
         }
         let others = other_serving_nodes(shared);
-        let results = join_all(others.iter().map(|node| shared.peers.get_key(*node, id, CALL_TIMEOUT))).await;
+        let results =
+            join_all(others.iter().map(|node| shared.node.peers.get_key(*node, id, CALL_TIMEOUT))).await;
         let all_responded = results.iter().all(Result::is_ok);
         if let Some(key) = results.into_iter().flatten().flatten().next() {
             let copy = key.clone();
@@ -73,8 +76,9 @@ pub(super) async fn replicate(shared: Arc<NodeShared>) {
     let Some(store) = &shared.keys else { return };
     let (mut verified, mut next_sweep) = (BTreeSet::new(), Instant::now() + SWEEP_INTERVAL);
     loop {
+        record_success();
         sleep(CHECK_INTERVAL).await;
-        for id in shared.raft.state().acme.keys() {
+        for id in shared.node.raft.state().acme.keys() {
             if !verified.contains(id) && find(&shared, id, Duration::ZERO).await.is_some() {
                 let stored = id.clone();
                 verified.extend(
@@ -84,7 +88,7 @@ pub(super) async fn replicate(shared: Arc<NodeShared>) {
         }
         // Only a current state shows that a key is unused.
         if Instant::now() >= next_sweep && timeout(CALL_TIMEOUT, proposer::catch_up(&shared)).await.is_ok() {
-            let state = shared.raft.state();
+            let state = shared.node.raft.state();
             let sweep = on_store(store, move |store| {
                 store.remove_unused(&state.acme.keys(), SWEEP_INTERVAL);
                 Ok(())

@@ -27,14 +27,18 @@ pub(super) struct NodeLink(pub(super) Arc<NodeShared>);
 /// Queries all serving nodes, and returns the responses.
 pub(super) async fn statuses(shared: &NodeShared) -> BTreeMap<NodeId, CertificateStatus> {
     let query = async |node: NodeId| -> Result<_, PeerError> {
-        let status = if node == shared.me {
+        let status = if node == shared.node.me {
             shared.certificate_deps().status().await
         } else {
-            shared.peers.certificate_status(node, CALL_TIMEOUT).await?
+            shared.node.peers.certificate_status(node, CALL_TIMEOUT).await?
         };
         Ok((node, status))
     };
-    join_all(serving_nodes(&shared.raft.state()).into_iter().map(query)).await.into_iter().flatten().collect()
+    join_all(serving_nodes(&shared.node.raft.state()).into_iter().map(query))
+        .await
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 impl NodeLink {
@@ -86,7 +90,7 @@ impl NodeLink {
 
 impl ClusterLink for NodeLink {
     fn me(&self) -> NodeId {
-        self.0.me
+        self.0.node.me
     }
 
     fn now(&self) -> WallTime {
@@ -94,7 +98,7 @@ impl ClusterLink for NodeLink {
     }
 
     fn state(&self) -> Arc<State> {
-        self.0.raft.state()
+        self.0.node.raft.state()
     }
 
     fn catch_up(&self) -> BoxFuture<'_, ()> {

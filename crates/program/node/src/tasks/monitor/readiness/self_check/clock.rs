@@ -65,8 +65,8 @@ pub(super) fn check(shared: &NodeShared, steps: &mut StepDetector) -> ClockVerdi
     if steps.has_stepped(now) {
         return ClockVerdict::Unknown;
     }
-    let voters: Vec<_> = shared.raft.status().borrow().voters().collect();
-    let clock = |voter| if voter == shared.me { Some(now) } else { shared.peers.clock(voter) };
+    let voters: Vec<_> = shared.node.raft.status().borrow().voters().collect();
+    let clock = |voter| if voter == shared.node.me { Some(now) } else { shared.node.peers.clock(voter) };
     let verdict = compare(now, &voters.into_iter().map(clock).collect::<Vec<_>>());
     match verdict {
         ClockVerdict::Right => CertificateClock::set_majority_time(None),

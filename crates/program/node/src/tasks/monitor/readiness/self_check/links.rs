@@ -27,14 +27,14 @@ pub(super) async fn run(shared: &NodeShared, dial: &DialMap) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         round = round.wrapping_add(1);
-        let Some(spec) = shared.raft.state().spec.clone() else { continue };
-        if !round.is_multiple_of(period(&spec, shared.me)) {
+        let Some(spec) = shared.node.raft.state().spec.clone() else { continue };
+        if !round.is_multiple_of(period(&spec, shared.node.me)) {
             continue;
         }
-        let targets = targets(&spec, shared.me, dial);
+        let targets = targets(&spec, shared.node.me, dial);
         let Ok(probe) = TlsProbe::new(&shared.credentials.now(), &spec.cluster) else { continue };
-        let turn = (round / period(&spec, shared.me)).checked_rem(targets.len());
-        let has_quorum = shared.quorum.is_known::<TokioRuntime>(&timing(&shared.raft));
+        let turn = (round / period(&spec, shared.node.me)).checked_rem(targets.len());
+        let has_quorum = shared.node.quorum.is_known::<TokioRuntime>(&timing(&shared.node.raft));
         if fault.is_none()
             && has_quorum
             && let Some((_, address)) = turn.and_then(|turn| targets.get(turn))
@@ -47,7 +47,7 @@ pub(super) async fn run(shared: &NodeShared, dial: &DialMap) {
             .map(async |(name, address)| Some((*name, probe.probe(*address, TIMEOUT).await.err()?)));
         let errors: Vec<_> = join_all(probes).await.into_iter().flatten().collect();
         fault = describe(&errors, has_quorum);
-        shared.faults.set(FaultKind::PeerLink, fault.clone());
+        shared.node.faults.set(FaultKind::PeerLink, fault.clone());
     }
 }
 

@@ -1,34 +1,34 @@
 //! Start times for the probes of many floating IPs, which would otherwise come in bursts and compete with a takeover.
 
 use std::time::Duration;
-use tokio::time::Instant;
+use twinsite_model::BootTime;
 
 /// The schedule that the probes of all responding addresses share.
 #[derive(Default)]
-pub(crate) struct ProbeSlots {
+pub(super) struct ProbeSlots {
     /// The first time after all reserved slots.
-    free: Option<Instant>,
+    free: Option<BootTime>,
     /// End of the latest pause.
-    pause_end: Option<Instant>,
+    pause_end: Option<BootTime>,
 }
 
 impl ProbeSlots {
     /// Returns the first free time from `now` on, and keeps the `gap` after it free.
-    pub(crate) fn reserve(&mut self, now: Instant, gap: Duration) -> Instant {
+    pub(super) fn reserve(&mut self, now: BootTime, gap: Duration) -> BootTime {
         let slot = self.free.max(self.pause_end).map_or(now, |free| free.max(now));
         self.free = Some(slot + gap);
         slot
     }
 
     /// Starts a pause, unless the last one ended less than a `round` ago. Frequent moves thus cannot stop the probes.
-    pub(crate) fn pause(&mut self, now: Instant, length: Duration, round: Duration) {
+    pub(super) fn pause(&mut self, now: BootTime, length: Duration, round: Duration) {
         if self.pause_end.is_none_or(|end| now >= end + round) {
             self.pause_end = Some(now + length);
         }
     }
 
     /// Whether a probe must give up its slot and reserve another.
-    pub(crate) fn is_paused(&self, now: Instant) -> bool {
+    pub(super) fn is_paused(&self, now: BootTime) -> bool {
         self.pause_end.is_some_and(|end| now < end)
     }
 }
@@ -43,14 +43,14 @@ mod tests {
 
     #[test]
     fn probes_that_are_due_together_start_a_gap_apart() {
-        let (mut slots, begin) = (ProbeSlots::default(), Instant::now());
-        let starts = [0, 0, 5, 100, 100].map(|due| slots.reserve(begin + ms(due), ms(10)) - begin);
+        let (mut slots, begin) = (ProbeSlots::default(), BootTime::default());
+        let starts = [0, 0, 5, 100, 100].map(|due| slots.reserve(begin + ms(due), ms(10)).since(begin));
         assert_eq!(starts, [0, 10, 20, 100, 110].map(ms));
     }
 
     #[test]
     fn frequent_moves_leave_a_round_between_two_pauses() {
-        let (mut slots, begin) = (ProbeSlots::default(), Instant::now());
+        let (mut slots, begin) = (ProbeSlots::default(), BootTime::default());
         slots.pause(begin, ms(500), ms(2_000));
         assert_eq!(slots.reserve(begin, ms(10)), begin + ms(500));
         let is_paused = [400, 500, 2_499, 2_500].map(|at| {

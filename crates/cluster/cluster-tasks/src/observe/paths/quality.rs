@@ -8,7 +8,7 @@ use twinsite_controller::PathQuality;
 /// Interval between a host's checks of its carrier, route and gateway. A flap of half a second must look shorter than a second.
 pub const PATH_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval between the probes of a good path.
-pub const PATH_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const PATH_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of a probe. It allows for two retransmissions of data, but for none of the first packet.
 pub const PATH_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of probes that are remembered.
@@ -44,7 +44,7 @@ pub enum ProbeOutcome {
 }
 
 /// Probes one path until it is dropped, and publishes its quality after each probe.
-pub async fn probe_path<M: NodeRuntime, F: Future<Output = ProbeOutcome>>(
+pub(super) async fn probe_path<M: NodeRuntime, F: Future<Output = ProbeOutcome>>(
     interval: impl Fn() -> Duration,
     send: impl Fn(ProbeSize) -> F,
     publish: impl Fn(PathQuality),

@@ -1,9 +1,10 @@
 //! Combines the kernel's evidence and the probe target into a candidate's view of its own path.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use twinsite_controller::{PathFault, PathQuality, PathView};
 use twinsite_floating_ip::ClientPath;
+use twinsite_model::BootTime;
 
 /// Time for which the probe target must fail. It is longer than one lost probe.
 const TARGET_SILENCE: Duration = Duration::from_millis(1_500);
@@ -13,7 +14,7 @@ const TARGET_SILENCE: Duration = Duration::from_millis(1_500);
 pub(super) struct OwnPath {
     /// Whether the host has had a working route. Only then is its absence certain to be a fault.
     had_route: bool,
-    target_fails_since: Option<Instant>,
+    target_fails_since: Option<BootTime>,
 }
 
 impl OwnPath {
@@ -21,7 +22,7 @@ impl OwnPath {
         &mut self,
         local: ClientPath,
         target: Option<(SocketAddr, PathQuality)>,
-        now: Instant,
+        now: BootTime,
     ) -> PathView {
         self.had_route |= local == ClientPath::Good;
         let fails =
@@ -43,10 +44,10 @@ impl OwnPath {
     pub(super) fn silent_target(
         &self,
         target: Option<(SocketAddr, PathQuality)>,
-        now: Instant,
+        now: BootTime,
     ) -> Option<String> {
         let (address, _) = target?;
-        (now - self.target_fails_since? >= TARGET_SILENCE).then(|| {
+        (now.since(self.target_fails_since?) >= TARGET_SILENCE).then(|| {
             format!("the probe target {address} does not respond: check this host's uplink, then the target")
         })
     }
@@ -62,7 +63,7 @@ mod tests {
 
     #[test]
     fn only_a_route_that_worked_can_be_lost() {
-        let (mut path, now) = (OwnPath::default(), Instant::now());
+        let (mut path, now) = (OwnPath::default(), BootTime::default());
         let faults = |path: &mut OwnPath| {
             [ClientPath::NoRoute, ClientPath::GatewaySilent]
                 .map(|local| fault(path.judge(local(String::new()), None, now)))
@@ -74,7 +75,7 @@ mod tests {
 
     #[test]
     fn one_lost_probe_of_the_target_is_no_fault() {
-        let (mut path, began) = (OwnPath::default(), Instant::now());
+        let (mut path, began) = (OwnPath::default(), BootTime::default());
         let mut judge = |quality, seconds| {
             let target = Some(("192.0.2.1:443".parse().unwrap(), quality));
             fault(path.judge(ClientPath::Good, target, began + Duration::from_secs(seconds)))

@@ -1,27 +1,17 @@
 //! Combines the probes of all ports of one floating IP.
 
-use super::ExternalProbeResult;
+use super::result::ExternalProbeResult;
 use std::collections::{BTreeMap, BTreeSet};
-use tokio::time::Instant;
-
-/// The result of the last probe of one port.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PortState {
-    /// The port responded.
-    Open,
-    /// The port is silent, and has responded before.
-    Silent,
-    /// The port has never responded.
-    Unreached,
-}
+use twinsite_controller::PathQuality;
+use twinsite_model::BootTime;
 
 /// The results of all ports of a floating IP.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PortResults {
-    /// The ports that have been probed.
-    pub states: BTreeMap<u16, PortState>,
+    /// The ports that have been probed: good, silent after a response, or never reached.
+    pub states: BTreeMap<u16, PathQuality>,
     /// Time since which the result has been [`ExternalProbeResult::Silent`].
-    pub silent_since: Option<Instant>,
+    pub silent_since: Option<BootTime>,
 }
 
 /// The latest probes of one address.
@@ -34,7 +24,7 @@ pub(super) struct PortHistory {
     /// The error at each probed port; `None` if it responded.
     errors: BTreeMap<u16, Option<String>>,
     reached: BTreeSet<u16>,
-    silent_since: Option<Instant>,
+    silent_since: Option<BootTime>,
 }
 
 impl PortHistory {
@@ -44,7 +34,7 @@ impl PortHistory {
 
     pub(super) fn record_identity(&mut self, port: u16, identity: ExternalProbeResult) {
         let error = match &identity {
-            ExternalProbeResult::Answered { .. } => None,
+            ExternalProbeResult::Answered(_) => None,
             ExternalProbeResult::Silent { detail, .. } => Some(detail.clone()),
         };
         self.record([(port, error)]);
@@ -59,10 +49,10 @@ impl PortHistory {
     }
 
     /// Returns the identity, unless another port has fallen silent.
-    pub(super) fn conclude(&mut self, now: Instant) -> Option<ExternalProbeResult> {
+    pub(super) fn conclude(&mut self, now: BootTime) -> Option<ExternalProbeResult> {
         let closed = self.reached.iter().find_map(|port| Some((*port, self.errors.get(port)?.clone()?)));
         let result = match (self.identity()?, closed) {
-            (ExternalProbeResult::Answered { .. }, Some((port, detail))) => {
+            (ExternalProbeResult::Answered(_), Some((port, detail))) => {
                 ExternalProbeResult::Silent { port: Some(port), detail }
             }
             (identity, _) => identity,
@@ -74,9 +64,9 @@ impl PortHistory {
 
     pub(super) fn results(&self) -> PortResults {
         let state = |port, error: &Option<String>| match error {
-            None => PortState::Open,
-            Some(_) if self.reached.contains(&port) => PortState::Silent,
-            Some(_) => PortState::Unreached,
+            None => PathQuality::Good,
+            Some(_) if self.reached.contains(&port) => PathQuality::Silent,
+            Some(_) => PathQuality::Unreached,
         };
         let states = self.errors.iter().map(|(port, error)| (*port, state(*port, error))).collect();
         PortResults { states, silent_since: self.silent_since }
@@ -89,7 +79,7 @@ mod tests {
 
     #[test]
     fn an_owner_that_reaches_itself_has_not_reached_the_port() {
-        for (is_local, expected) in [(true, PortState::Unreached), (false, PortState::Silent)] {
+        for (is_local, expected) in [(true, PathQuality::Unreached), (false, PathQuality::Silent)] {
             let mut history = PortHistory { is_local, ..PortHistory::default() };
             history.record([(443, None), (443, Some("refused".to_owned()))]);
             assert_eq!(history.results().states[&443], expected);

@@ -6,11 +6,11 @@ use twinsite_controller::{FaultKind, NodeFaults};
 
 /// This node's current faults. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Faults(Arc<Mutex<NodeFaults>>);
+pub struct Faults(Arc<Mutex<NodeFaults>>);
 
 impl Faults {
     /// Sets or clears a fault, and logs a change. `why` has the cause and the remedy, and stays the same while the fault lasts.
-    pub(crate) fn set(&self, kind: FaultKind, why: Option<String>) {
+    pub fn set(&self, kind: FaultKind, why: Option<String>) {
         let mut faults = self.lock();
         match why {
             Some(why) if faults.get(&kind) != Some(&why) => {
@@ -23,7 +23,7 @@ impl Faults {
     }
 
     /// Returns all current faults.
-    pub(crate) fn all(&self) -> NodeFaults {
+    pub fn all(&self) -> NodeFaults {
         self.lock().clone()
     }
 

@@ -1,0 +1,96 @@
+//! Graceful shutdown of a node.
+
+use super::ClientTraffic;
+use crate::context::NodeContext;
+use crate::leader::transfer_leadership::{transfer_leadership, wait_for_redis_handover};
+use crate::peer::peers::PeerRpc;
+use crate::runtime::NodeRuntime;
+use futures_util::future::{join, join_all};
+use std::time::Duration;
+use twinsite_controller::LeaseStopReason;
+use twinsite_floating_ip::ADMISSION_DELAY;
+use twinsite_model::ClusterSpec;
+
+/// Grace period for requests in flight at shutdown.
+const GRACE: Duration = Duration::from_secs(5);
+/// The longest drain of the floating IPs, so that the service manager need not kill the node.
+pub const SHUTDOWN_DRAIN_MAX: Duration = Duration::from_secs(10);
+const DRAIN_POLL: Duration = Duration::from_millis(10);
+
+/// Why a node shuts down.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ShutdownCause {
+    Signal,
+    /// A new process replaces the node, and this one keeps the connections.
+    Reload,
+    /// A vital part has failed. The node does not drain its addresses.
+    Failure,
+}
+
+/// Shuts down in order: the leadership, the floating IPs, the connections, the primary Redis, and the log.
+/// `stop_reconciler` gives the addresses up. A witness has no `traffic`.
+pub async fn shut_down<M: NodeRuntime, P: PeerRpc>(
+    context: &NodeContext<M, P>,
+    traffic: Option<&ClientTraffic>,
+    cause: ShutdownCause,
+    stop_reconciler: impl Future<Output = ()>,
+) {
+    tracing::info!(?cause, "ending");
+    context.set_draining(true);
+    let keeps = cause == ShutdownCause::Reload;
+    if let Some(traffic) = traffic.filter(|_| !keeps) {
+        traffic.connections.drain_own_addresses();
+    }
+    transfer_leadership(context.me, &context.raft, &context.controller_task).await;
+    if let Some(traffic) = traffic.filter(|_| cause != ShutdownCause::Failure) {
+        if let Some(spec) = context.raft.state().spec.clone() {
+            traffic.drain_all::<M>(&spec, keeps).await;
+        }
+        if !keeps {
+            traffic.connections.close_kept().await; // while this node may still be the owner that relays them
+        }
+    }
+    stop_reconciler.await;
+    if let Some(traffic) = traffic {
+        traffic.end::<M>(keeps).await;
+    }
+    wait_for_redis_handover(context.me, &context.raft).await;
+    context.raft.shutdown().await;
+    if let Some(Ok(relay)) = traffic.filter(|_| keeps).map(|traffic| &traffic.relay) {
+        relay.retire();
+    }
+}
+
+impl ClientTraffic {
+    /// Lets the running requests finish under the lease, as a switchover does.
+    async fn drain_all<M: NodeRuntime>(&self, spec: &ClusterSpec, keeps: bool) {
+        let served = self.connections.served();
+        let drains =
+            join_all(served.iter().filter_map(|ip| spec.floating_ip(ip)).map(|ip| self.drain::<M>(ip)));
+        let kept_requests = async {
+            while !keeps && self.connections.has_kept_requests() {
+                M::sleep(DRAIN_POLL).await;
+            }
+        };
+        let timeout = spec.policy.drain_timeout.0.min(SHUTDOWN_DRAIN_MAX);
+        let _late = M::timeout(timeout, join(drains, kept_requests)).await;
+    }
+
+    /// Keeps or closes what no lease covers. Traffic that a provider routes here still arrives, and was served until now.
+    async fn end<M: NodeRuntime>(&self, keeps: bool) {
+        self.connections.stop_accepting_routed();
+        if keeps && !self.connections.served().is_empty() {
+            M::sleep(ADMISSION_DELAY).await;
+        }
+        for ip in self.connections.served() {
+            if keeps {
+                self.finish_handover::<M>(&ip, GRACE).await;
+            }
+            self.connections.close(&ip, LeaseStopReason::Planned, GRACE).await;
+        }
+        if !keeps {
+            self.connections.close_kept().await;
+        }
+        self.connections.end(keeps, GRACE).await;
+    }
+}

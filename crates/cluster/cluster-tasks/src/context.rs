@@ -1,0 +1,107 @@
+//! The handles that all tasks of a node share.
+
+use crate::address::floating_ip_driver::FloatingIpHandles;
+use crate::address::provider_calls::ProviderStatusMap;
+use crate::address::routes::Routes;
+use crate::leader::controller_task::ControllerHandle;
+use crate::observe::faults::Faults;
+use crate::peer::peers::PeerRpc;
+use crate::peer::quorum::QuorumWatch;
+use crate::runtime::NodeRuntime;
+use crate::supervise::Supervisor;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+use twinsite_consensus::Consensus;
+use twinsite_model::{Incarnation, NodeId, Token};
+
+/// The handles that all tasks of one incarnation share.
+pub struct NodeContext<M: NodeRuntime, P: PeerRpc> {
+    pub me: NodeId,
+    pub incarnation: Incarnation,
+    pub raft: Consensus<M>,
+    /// The local controller, used while this node is the leader.
+    pub controller_task: ControllerHandle,
+    /// The other nodes.
+    pub peers: P,
+    pub supervisor: Supervisor,
+    /// Ends the tasks, after the node has shut down.
+    pub stop: CancellationToken,
+    /// The floating IPs that this node may hold.
+    pub ip_driver: FloatingIpHandles,
+    /// Whether a quorum is known to exist.
+    pub quorum: QuorumWatch,
+    /// The providers for which this host has credentials.
+    pub provider_statuses: ProviderStatusMap,
+    /// The other nodes that respond to pings.
+    pub peers_heard: Arc<Mutex<BTreeSet<NodeId>>>,
+    /// This node's lesser faults.
+    pub faults: Faults,
+    /// Notified of changes that need an immediate report.
+    pub report_soon: Arc<Notify>,
+    pub(crate) routes: Routes,
+    /// Notified of changes that may need a new announcement.
+    pub(crate) announce_again: Arc<Notify>,
+    /// The token of the last announcement.
+    pub(crate) announced_token: Arc<Mutex<Token>>,
+    is_draining: AtomicBool,
+}
+
+impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
+    /// Starts the controller's task, and returns the context for all others.
+    pub fn start(
+        incarnation: Incarnation,
+        raft: Consensus<M>,
+        peers: P,
+        provider_statuses: ProviderStatusMap,
+    ) -> Arc<Self> {
+        let (me, stop) = (raft.node(), CancellationToken::new());
+        let supervisor = Supervisor::new::<M>(stop.clone());
+        Arc::new(Self {
+            me,
+            incarnation,
+            controller_task: ControllerHandle::start(
+                me,
+                raft.clone(),
+                peers.clone(),
+                &supervisor,
+                stop.clone(),
+            ),
+            raft,
+            peers,
+            supervisor,
+            stop,
+            ip_driver: FloatingIpHandles::default(),
+            quorum: QuorumWatch::default(),
+            provider_statuses,
+            peers_heard: Arc::default(),
+            faults: Faults::default(),
+            report_soon: Arc::default(),
+            routes: Routes::default(),
+            announce_again: Arc::default(),
+            announced_token: Arc::default(),
+            is_draining: AtomicBool::new(false),
+        })
+    }
+
+    /// Returns this node and the nodes that respond to it.
+    pub fn reachable_nodes(&self) -> BTreeSet<NodeId> {
+        let mut nodes = self.peers_heard.lock().clone();
+        nodes.insert(self.me);
+        nodes
+    }
+
+    /// Whether this node must get no address, because it stops or has no guardian.
+    pub fn is_draining(&self) -> bool {
+        self.is_draining.load(Ordering::Relaxed)
+    }
+
+    /// Sets [`Self::is_draining`], and tells the leader.
+    pub fn set_draining(&self, is_draining: bool) {
+        self.is_draining.store(is_draining, Ordering::Relaxed);
+        self.report_soon.notify_one();
+    }
+}

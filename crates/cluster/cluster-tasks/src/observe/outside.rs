@@ -1,0 +1,242 @@
+//! Probes of the floating IPs from outside. Their result is authoritative, because they take the same path as clients.
+
+mod pace;
+mod ports;
+mod result;
+mod slots;
+#[cfg(test)]
+mod tests;
+
+pub use ports::PortResults;
+pub use result::{ExternalProbeResult, ExternalProbeResults};
+
+use super::sender::ProbeSender;
+use crate::runtime::NodeRuntime;
+use futures_util::future::{join, join_all};
+use pace::ProbePace;
+use parking_lot::{Mutex, MutexGuard};
+use ports::PortHistory;
+use slots::ProbeSlots;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::{ClusterSpec, FloatingIpName};
+
+/// Time after which the probes of a silent address return to the normal pace, because the cause of a lasting silence may be a rate limit.
+const FAST_FOR: Duration = Duration::from_secs(10);
+/// The shortest pause between probes.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+/// The shortest pause between checks of the other ports.
+const OTHER_PORTS_PAUSE: Duration = Duration::from_secs(1);
+
+/// Probes floating IPs until dropped.
+pub struct ExternalProber {
+    sender: Arc<dyn ProbeSender>,
+    answers: watch::Sender<ExternalProbeResults>,
+    running: Mutex<BTreeMap<FloatingIpName, ProbeHandle>>,
+    /// Whether this node owns each address.
+    local: Mutex<BTreeMap<FloatingIpName, bool>>,
+    slots: Arc<Mutex<ProbeSlots>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct ProbeConfig {
+    address: SocketAddr,
+    /// The other ports, which only have to accept a connection.
+    others: Vec<u16>,
+    pace: ProbePace,
+}
+
+struct ProbeHandle {
+    probe: Arc<AddressProbe>,
+    _stop: DropGuard,
+}
+
+impl ExternalProber {
+    /// Creates the prober, with no targets yet.
+    pub fn new(sender: Arc<dyn ProbeSender>) -> Self {
+        Self {
+            sender,
+            answers: watch::Sender::default(),
+            running: Mutex::default(),
+            local: Mutex::default(),
+            slots: Arc::default(),
+        }
+    }
+
+    /// Chooses the targets and the timing. It skips a routed address that `is_bound_here`, because the probe would only
+    /// reach this host.
+    pub(crate) fn configure<M: NodeRuntime>(
+        &self,
+        spec: &ClusterSpec,
+        is_bound_here: impl Fn(&FloatingIpSpec) -> bool,
+    ) {
+        let pace = ProbePace::of(spec);
+        let config = |ip: &FloatingIpSpec| {
+            let address = SocketAddr::new(ip.address, ip.probe_port()?);
+            // A translating network may not forward the other ports.
+            let is_direct = self.sender.resolve(address) == address;
+            let others =
+                ip.ports.iter().copied().filter(|port| is_direct && *port != address.port()).collect();
+            Some((ip.name.clone(), ProbeConfig { address, others, pace }))
+        };
+        let remote = spec.floating_ips.iter().filter(|ip| !(ip.provider.is_routed() && is_bound_here(ip)));
+        let wanted: BTreeMap<_, _> = remote.filter_map(config).collect();
+        let mut running = self.running();
+        running.retain(|ip, handle| wanted.get(ip) == Some(&handle.probe.config));
+        self.answers.send_if_modified(|answers| {
+            let outdated = answers.keys().any(|ip| !running.contains_key(ip));
+            if outdated {
+                Arc::make_mut(answers).retain(|ip, _| running.contains_key(ip));
+            }
+            outdated
+        });
+        for (ip, config) in wanted {
+            if running.contains_key(&ip) {
+                continue;
+            }
+            let probe = Arc::new(AddressProbe {
+                ip: ip.clone(),
+                config,
+                sender: Arc::clone(&self.sender),
+                answers: self.answers.clone(),
+                soon: Notify::new(),
+                slots: Arc::clone(&self.slots),
+                history: Mutex::default(),
+            });
+            probe.history.lock().is_local = self.local.lock().get(&ip) == Some(&true);
+            let (stop, work) = (CancellationToken::new(), Arc::clone(&probe));
+            drop(M::spawn(stop.clone().run_until_cancelled_owned(async move {
+                join(work.follow_identity::<M>(), work.follow_other_ports::<M>()).await;
+            })));
+            running.insert(ip, ProbeHandle { probe, _stop: stop.drop_guard() });
+        }
+    }
+
+    /// Subscribes to the latest result for each address.
+    pub fn answers(&self) -> watch::Receiver<ExternalProbeResults> {
+        self.answers.subscribe()
+    }
+
+    /// Returns the latest results for the ports of an address.
+    pub fn ports(&self, ip: &FloatingIpName) -> PortResults {
+        self.running().get(ip).map(|handle| handle.probe.history.lock().results()).unwrap_or_default()
+    }
+
+    /// Probes this address soon, because it has a new owner. `is_local`: that is this node.
+    pub(crate) fn owner_changed<M: NodeRuntime>(&self, ip: &FloatingIpName, is_local: bool) {
+        self.local.lock().insert(ip.clone(), is_local);
+        if let Some(ProbeHandle { probe, .. }) = self.running().get(ip) {
+            probe.history.lock().is_local = is_local;
+            let ProbePace { move_delay, interval, .. } = probe.config.pace;
+            self.slots.lock().pause(M::boot_now(), move_delay, interval);
+            probe.soon.notify_one();
+        }
+    }
+
+    fn running(&self) -> MutexGuard<'_, BTreeMap<FloatingIpName, ProbeHandle>> {
+        self.running.lock()
+    }
+}
+
+async fn wait_for_slot<M: NodeRuntime>(slots: &Mutex<ProbeSlots>, gap: Duration) {
+    loop {
+        let slot = slots.lock().reserve(M::boot_now(), gap);
+        M::sleep(slot.since(M::boot_now())).await;
+        if !slots.lock().is_paused(M::boot_now()) {
+            return;
+        }
+    }
+}
+
+/// The probes of one address.
+struct AddressProbe {
+    ip: FloatingIpName,
+    config: ProbeConfig,
+    sender: Arc<dyn ProbeSender>,
+    answers: watch::Sender<ExternalProbeResults>,
+    soon: Notify,
+    slots: Arc<Mutex<ProbeSlots>>,
+    history: Mutex<PortHistory>,
+}
+
+impl AddressProbe {
+    async fn follow_identity<M: NodeRuntime>(&self) {
+        let (pace, mut fast_until) = (self.config.pace, M::boot_now() + FAST_FOR);
+        loop {
+            let began = M::boot_now();
+            let identity = match self.sender.identify(self.config.address, pace.timeout).await {
+                Ok(responder) => ExternalProbeResult::Answered(responder),
+                Err(detail) => ExternalProbeResult::Silent { port: Some(self.config.address.port()), detail },
+            };
+            let silent = matches!(identity, ExternalProbeResult::Silent { .. });
+            // The results of another owner must not verify a move.
+            let is_new = !silent && self.history.lock().identity().as_ref() != Some(&identity);
+            let others = if is_new { self.probe_other_ports().await } else { Vec::new() };
+            self.publish::<M>(|history| {
+                history.record(others);
+                history.record_identity(self.config.address.port(), identity);
+            });
+            if !silent {
+                fast_until = began + FAST_FOR;
+            }
+            let every = if silent && began < fast_until { pace.silent_interval } else { pace.interval };
+            tokio::select! {
+                biased;
+                () = M::sleep(every.saturating_sub(M::boot_now().since(began)).max(PAUSE_MIN)) => {}
+                () = self.soon.notified() => {
+                    fast_until = M::boot_now() + FAST_FOR;
+                    if !pace.move_delay.is_zero() {
+                        M::sleep(pace.move_delay).await;
+                    }
+                }
+            }
+            if !silent && !pace.gap.is_zero() {
+                wait_for_slot::<M>(&self.slots, pace.gap).await;
+            }
+        }
+    }
+
+    /// Runs on its own, so that one silent port delays no other.
+    async fn follow_other_ports<M: NodeRuntime>(&self) {
+        if self.config.others.is_empty() {
+            return;
+        }
+        loop {
+            M::sleep(OTHER_PORTS_PAUSE.max(self.config.pace.interval)).await;
+            let identity = self.history.lock().identity();
+            let results = self.probe_other_ports().await;
+            if self.history.lock().identity() == identity {
+                self.publish::<M>(|history| history.record(results));
+            }
+        }
+    }
+
+    /// Returns the error at each of the other ports.
+    async fn probe_other_ports(&self) -> Vec<(u16, Option<String>)> {
+        let probe = |port: u16| async move {
+            let address = SocketAddr::new(self.config.address.ip(), port);
+            let connected = self.sender.connect(address, self.config.pace.timeout).await;
+            (port, connected.err().map(|error| format!("port {port}: {error}")))
+        };
+        join_all(self.config.others.iter().copied().map(probe)).await
+    }
+
+    fn publish<M: NodeRuntime>(&self, change: impl FnOnce(&mut PortHistory)) {
+        let mut history = self.history.lock();
+        change(&mut history);
+        let Some(answer) = history.conclude(M::boot_now()) else { return };
+        drop(history);
+        self.answers.send_if_modified(|answers| {
+            let changed = answers.get(&self.ip) != Some(&answer);
+            if changed {
+                Arc::make_mut(answers).insert(self.ip.clone(), answer);
+            }
+            changed
+        });
+    }
+}

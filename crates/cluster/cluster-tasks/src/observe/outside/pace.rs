@@ -1,0 +1,66 @@
+//! The timing of the probes from outside.
+
+use std::time::Duration;
+use twinsite_model::ClusterSpec;
+
+/// When an address falls silent or moves, probes run this many times faster.
+const SILENCE_FACTOR: u32 = 4;
+/// Time for each address in a round of probes. Many addresses thus lengthen the round, and do not raise the load.
+const TIME_PER_ADDRESS: Duration = Duration::from_millis(20);
+/// Minimum time between the probes of two responding addresses. It delays the last step of 100 moves by up to a second.
+const GAP: Duration = Duration::from_millis(10);
+
+/// The timing of the probes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct ProbePace {
+    /// Interval while the address responds.
+    pub(super) interval: Duration,
+    /// Interval while it is silent.
+    pub(super) silent_interval: Duration,
+    /// Delay of the first probe after a change of the owner. The other responding addresses pause for the same time.
+    pub(super) move_delay: Duration,
+    /// [`GAP`], or zero if the probes are not spread.
+    pub(super) gap: Duration,
+    pub(super) timeout: Duration,
+}
+
+impl ProbePace {
+    pub(super) fn of(spec: &ClusterSpec) -> Self {
+        let pace = Self::of_lease(spec.timing().lease);
+        // Only a regular probe notices that a provider has completed a route, so routed addresses keep the full pace.
+        let has_routed = spec.floating_ips.iter().any(|ip| ip.provider.is_routed());
+        if has_routed { pace } else { pace.shared_by(spec.floating_ips.len()) }
+    }
+
+    /// Returns the timing for a lease.
+    fn of_lease(lease: Duration) -> Self {
+        let interval = (lease / 4).clamp(Duration::from_millis(50), Duration::from_secs(1));
+        let timeout = (lease / 2).clamp(Duration::from_millis(150), Duration::from_secs(1));
+        let (move_delay, gap) = (Duration::ZERO, Duration::ZERO);
+        Self { interval, silent_interval: interval / SILENCE_FACTOR, move_delay, gap, timeout }
+    }
+
+    /// Limits the rate of the probes of this many responding addresses. Silent ones keep their pace, so that a brief
+    /// silence is corrected before it causes a move.
+    fn shared_by(self, addresses: usize) -> Self {
+        let round = TIME_PER_ADDRESS.saturating_mul(u32::try_from(addresses).unwrap_or(u32::MAX));
+        // The addresses move together, and the new owner first has to take them all.
+        let move_delay = (round.saturating_sub(TIME_PER_ADDRESS) / 4).min(self.interval);
+        let gap = if addresses > 1 { GAP } else { Duration::ZERO };
+        Self { interval: self.interval.max(round), move_delay, gap, ..self }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_addresses_lengthen_only_the_interval_of_responding_ones() {
+        let pace = ProbePace::of_lease(Duration::from_secs(3));
+        assert_eq!(pace.shared_by(1), pace);
+        assert_eq!(pace.shared_by(37).interval, pace.interval);
+        let (interval, move_delay) = (Duration::from_secs(2), Duration::from_millis(495));
+        assert_eq!(pace.shared_by(100), ProbePace { interval, move_delay, gap: GAP, ..pace });
+    }
+}

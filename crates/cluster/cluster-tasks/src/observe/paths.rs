@@ -1,0 +1,229 @@
+//! Measures the network path between clients and each floating IP, as a candidate and as an outside observer.
+
+mod own_path;
+pub(crate) mod quality;
+mod series;
+mod targets;
+
+use super::sender::ProbeSender;
+use crate::address::floating_ip_supervisor::is_candidate;
+use crate::context::NodeContext;
+use crate::peer::peers::PeerRpc;
+use crate::runtime::NodeRuntime;
+use crate::supervise::record_success;
+use own_path::OwnPath;
+use quality::PATH_CHECK_INTERVAL;
+use series::PathProbes;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use targets::Targets;
+use tokio::sync::watch;
+use twinsite_controller::{FaultKind, ObserverView, PathFault, PathQuality, PathView};
+use twinsite_floating_ip::ClientPath;
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::{BootTime, ClusterSpec, FloatingIpName, NodeId, State};
+
+/// Interval at which the host's addresses, its load and the targets of the probes are updated.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The kernel's facts about this host's network. Any call may block.
+pub trait HostNetwork: Send + 'static {
+    /// Returns the address that a connection is really made to, unless it stays on this machine.
+    fn remote_address(&self, address: SocketAddr) -> Option<IpAddr>;
+    /// Reads the host's addresses and load. Without a remote address, nothing depends on them.
+    fn survey(&mut self, spec: &ClusterSpec, has_remote_address: bool) -> HostSurvey;
+    /// Returns the addresses from which another node sends through its default routes.
+    fn public_addresses(&self, node: NodeId) -> Vec<IpAddr>;
+    /// Whether packets to an address pass a router; `None` without a route.
+    fn is_beyond_router(&self, address: IpAddr) -> Option<bool>;
+    /// Returns the carrier, route and gateway of each address, in order.
+    fn client_paths(&mut self, ips: &[&FloatingIpSpec]) -> Vec<ClientPath>;
+    /// Records which of these ports have traffic.
+    fn measure_traffic(&mut self, ports: &BTreeSet<SocketAddr>);
+}
+
+/// The slowly changing facts about a host.
+#[derive(Debug, Default)]
+pub struct HostSurvey {
+    pub addresses: BTreeSet<IpAddr>,
+    /// Whether the host carries so much traffic or work that probes may be lost or late.
+    pub is_busy: bool,
+}
+
+/// This node's findings about the paths.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PathFindings {
+    /// For each address that this node may own, its own path to clients.
+    pub own: BTreeMap<FloatingIpName, PathView>,
+    /// For each address, this node's view from outside.
+    pub observed: BTreeMap<FloatingIpName, ObserverView>,
+    /// Whether the host carries so much traffic or work that probes may be lost or late.
+    pub is_busy: bool,
+}
+
+impl PathFindings {
+    /// Returns the faults that need no comparison with another candidate.
+    pub fn certain_faults(&self) -> impl Iterator<Item = (FloatingIpName, String)> {
+        self.own.iter().filter_map(|(ip, path)| match path {
+            PathView::Broken { fault, why } if fault.is_certain() => Some((ip.clone(), why.clone())),
+            _ => None,
+        })
+    }
+}
+
+/// Keeps the findings up to date.
+pub struct PathMonitor<M: NodeRuntime, P: PeerRpc, N> {
+    context: Arc<NodeContext<M, P>>,
+    network: N,
+    found: watch::Sender<Arc<PathFindings>>,
+    probes: PathProbes,
+    is_busy: bool,
+    own: BTreeMap<FloatingIpName, OwnPath>,
+    observers: BTreeMap<FloatingIpName, Observer>,
+    surveyed_at: Option<BootTime>,
+}
+
+/// This node as an observer of one address.
+struct Observer {
+    beyond_router: Option<bool>,
+    targets: Targets,
+}
+
+impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
+    pub fn new(context: Arc<NodeContext<M, P>>, network: N, sender: Arc<dyn ProbeSender>) -> Self {
+        let (found, own, observers) = Default::default();
+        let probes = PathProbes::new(sender);
+        Self { context, network, found, probes, is_busy: false, own, observers, surveyed_at: None }
+    }
+
+    /// Subscribes to the findings.
+    pub fn findings(&self) -> watch::Receiver<Arc<PathFindings>> {
+        self.found.subscribe()
+    }
+
+    /// Measures until the node stops.
+    pub(crate) async fn run(mut self) {
+        let stop = self.context.stop.clone();
+        while !stop.is_cancelled() {
+            let measured = M::run_blocking(move || {
+                self.measure();
+                self
+            });
+            let Some(this) = measured.await else { return };
+            self = this;
+            record_success();
+            let pause = if self.observers.is_empty() { SURVEY_INTERVAL } else { PATH_CHECK_INTERVAL };
+            stop.run_until_cancelled(M::sleep(pause)).await;
+        }
+    }
+
+    fn measure(&mut self) {
+        let (state, now) = (self.context.raft.state(), M::boot_now());
+        let Some(spec) = &state.spec else { return };
+        if self.surveyed_at.is_none_or(|at| now.since(at) >= SURVEY_INTERVAL) {
+            self.surveyed_at = Some(now);
+            self.survey(&state, spec);
+        }
+        let found =
+            PathFindings { own: self.own_paths(spec, now), observed: self.observed(), is_busy: self.is_busy };
+        self.announce_again(&found);
+        self.found.send_if_modified(|known| {
+            let changed = **known != found;
+            if changed {
+                *known = Arc::new(found);
+            }
+            changed
+        });
+        let is_owned =
+            |ip: &&FloatingIpSpec| state.owner(&ip.name).is_some_and(|it| it.node == self.context.me);
+        let owned =
+            spec.floating_ips.iter().filter(is_owned).filter(|ip| self.observers.contains_key(&ip.name));
+        let ports =
+            owned.flat_map(|ip| ip.ports.iter().map(|port| SocketAddr::new(ip.address, *port))).collect();
+        self.network.measure_traffic(&ports);
+    }
+
+    /// Announces the held addresses whose path has just returned, or whose observers fail.
+    fn announce_again(&self, found: &PathFindings) {
+        let (before, unreached) =
+            (Arc::clone(&self.found.borrow()), self.context.controller_task.health_digest().unreached);
+        let returned = found
+            .own
+            .iter()
+            .filter(|(ip, path)| **path == PathView::Good && before.own.get(ip) != Some(path));
+        for held in
+            returned.map(|(ip, _)| ip).chain(&unreached).filter_map(|ip| self.context.ip_driver.of(ip))
+        {
+            held.announce_again();
+        }
+    }
+
+    /// Reads the host's addresses and load, and chooses the targets of the probes.
+    fn survey(&mut self, state: &State, spec: &ClusterSpec) {
+        let remote =
+            |ip: &FloatingIpSpec| self.network.remote_address((ip.address, *ip.ports.first()?).into());
+        let measured: Vec<_> = spec.floating_ips.iter().filter_map(|ip| Some((ip, remote(ip)?))).collect();
+        let survey = self.network.survey(spec, !measured.is_empty());
+        self.is_busy = survey.is_busy;
+        let public_addresses = |node: NodeId| {
+            let addresses = self.network.public_addresses(node).into_iter();
+            (node, addresses.filter(|address| !survey.addresses.contains(address)).collect())
+        };
+        let running = self.context.peers_heard.lock().clone();
+        let hosts = running.into_iter().map(public_addresses).collect();
+        let before = std::mem::take(&mut self.observers);
+        for (ip, address) in measured {
+            // An observer that has lost its route was still beyond the router.
+            let beyond_router =
+                self.network.is_beyond_router(address).or_else(|| before.get(&ip.name)?.beyond_router);
+            let targets = Targets::choose(spec, ip, state.owner(&ip.name), self.context.me, &hosts);
+            self.observers.insert(ip.name.clone(), Observer { beyond_router, targets });
+        }
+        self.probes
+            .configure::<M>(&self.observers.values().flat_map(|observer| observer.targets.all()).collect());
+    }
+
+    fn own_paths(&mut self, spec: &ClusterSpec, now: BootTime) -> BTreeMap<FloatingIpName, PathView> {
+        let is_measured = |ip: &&FloatingIpSpec| {
+            self.observers.contains_key(&ip.name) && is_candidate(spec, ip, self.context.me)
+        };
+        let ips: Vec<_> = spec.floating_ips.iter().filter(is_measured).collect();
+        let mut before = std::mem::take(&mut self.own);
+        let (mut views, mut silent_target) = (BTreeMap::new(), None);
+        for (ip, local) in ips.iter().zip(self.network.client_paths(&ips)) {
+            let probed = self.observers[&ip.name].targets.probe_target;
+            let target = ip.probe_target.zip(probed.map(|target| self.probes.quality(target)));
+            let mut path = before.remove(&ip.name).unwrap_or_default();
+            let view = match path.judge(local, target, now) {
+                // No standby can make the same probe, so a dead target looks alike. It only raises the alarm.
+                PathView::Broken { fault: PathFault::TargetSilent, .. } if ip.gateway.is_some() => {
+                    PathView::Unknown
+                }
+                view => view,
+            };
+            views.insert(ip.name.clone(), view);
+            silent_target = silent_target.or_else(|| path.silent_target(target, now));
+            self.own.insert(ip.name.clone(), path);
+        }
+        self.context.faults.set(FaultKind::ProbeTarget, silent_target);
+        views
+    }
+
+    fn observed(&self) -> BTreeMap<FloatingIpName, ObserverView> {
+        let quality = |target| self.probes.quality(target);
+        let view = |Observer { beyond_router, targets }: &Observer| ObserverView {
+            beyond_router: *beyond_router,
+            quality: targets.address.map_or(PathQuality::Unknown, quality),
+            candidates: targets.candidates.iter().map(|(node, target)| (*node, quality(*target))).collect(),
+            candidate_ports: targets
+                .candidate_ports
+                .iter()
+                .map(|(port, target)| (*port, quality(*target)))
+                .collect(),
+            ..ObserverView::default()
+        };
+        self.observers.iter().map(|(ip, observer)| (ip.clone(), view(observer))).collect()
+    }
+}

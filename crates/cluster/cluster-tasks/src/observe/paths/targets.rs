@@ -1,0 +1,90 @@
+//! Chooses the paths that a node probes for one floating IP.
+
+use crate::address::floating_ip_supervisor::is_candidate;
+use crate::observe::sender::ProbeTarget;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::{ClusterSpec, NodeId, Owner};
+
+/// The targets of one node for one address.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Targets {
+    pub(super) address: Option<ProbeTarget>,
+    /// The own public addresses of the other candidates, and the further ports there.
+    pub(super) candidates: BTreeMap<NodeId, ProbeTarget>,
+    pub(super) candidate_ports: BTreeMap<(NodeId, u16), ProbeTarget>,
+    pub(super) probe_target: Option<ProbeTarget>,
+}
+
+impl Targets {
+    /// Only voters send large probes, so that many edge nodes do not multiply them. `hosts` has the public addresses of
+    /// the other running nodes.
+    pub(super) fn choose(
+        spec: &ClusterSpec,
+        ip: &FloatingIpSpec,
+        owner: Option<&Owner>,
+        me: NodeId,
+        hosts: &BTreeMap<NodeId, Vec<IpAddr>>,
+    ) -> Self {
+        let may_own = is_candidate(spec, ip, me);
+        let is_here = owner.is_some_and(|owner| owner.node == me) || (ip.provider.is_routed() && may_own);
+        let probe_target = ip.probe_target.and_then(|at| match ip.gateway {
+            Some(_) => is_here.then_some(ProbeTarget::HandshakeFrom(ip.address, at)),
+            None => may_own.then_some(ProbeTarget::Handshake(at)),
+        });
+        let mut targets = Self { probe_target, ..Self::default() };
+        let is_observer = !is_here && spec.node(me).is_some_and(|node| node.kind.votes());
+        let Some(port) = ip.probe_port().filter(|_| is_observer) else { return targets };
+        targets.address = owner.map(|owner| ProbeTarget::Floating((ip.address, port).into(), owner.token));
+        // With a gateway of its own, the address does not take the way of the hosts' addresses.
+        if ip.gateway.is_some() {
+            return targets;
+        }
+        for node in spec.candidates(ip) {
+            let mut addresses = hosts.get(&node.id).into_iter().flatten().copied();
+            let Some(address) = addresses.find(|own| is_comparable(*own, ip.address)) else { continue };
+            // Without a listener, the host's refusal answers the probe.
+            let first = node.http.iter().find(|at| at.ip() == address).map_or(port, SocketAddr::port);
+            targets.candidates.insert(node.id, ProbeTarget::Host((address, first).into()));
+            for port in ip.ports.iter().filter(|port| **port != first) {
+                targets
+                    .candidate_ports
+                    .insert((node.id, *port), ProbeTarget::HostPort((address, *port).into()));
+            }
+        }
+        targets
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = ProbeTarget> {
+        let of_hosts = self.candidates.values().chain(self.candidate_ports.values()).copied();
+        of_hosts.chain(self.address).chain(self.probe_target)
+    }
+}
+
+/// Whether probes of a host's own address can stand for those of a floating IP. A private address behind a NAT may
+/// belong to an unrelated host at the observer's site.
+fn is_comparable(own: IpAddr, floating: IpAddr) -> bool {
+    let is_private = |address: IpAddr| match address {
+        // The second range is 100.64.0.0/10, for carriers' NATs.
+        IpAddr::V4(v4) => v4.is_private() || v4.to_bits() >> 22 == 0x191 || v4.is_link_local(),
+        IpAddr::V6(v6) => v6.is_unique_local() || v6.is_unicast_link_local(),
+    };
+    own.is_ipv4() == floating.is_ipv4() && is_private(own) == is_private(floating)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_address_of_the_same_kind_is_probed() {
+        let compares =
+            |own: &str, floating: &str| is_comparable(own.parse().unwrap(), floating.parse().unwrap());
+        assert!(compares("198.51.100.2", "203.0.113.10") && compares("10.1.0.2", "10.1.0.10"));
+        for own in ["10.1.0.2", "100.64.0.2", "100.127.255.2", "2001:db8::2"] {
+            assert!(!compares(own, "203.0.113.10"), "{own}");
+        }
+        assert!(compares("100.128.0.2", "203.0.113.10") && !compares("fd00::2", "2001:db8::10"));
+    }
+}

@@ -1,0 +1,277 @@
+//! Builds a node's report from its probes, its drivers, and the facts about its host.
+
+use super::outside::{ExternalProbeResults, ExternalProber};
+use super::paths::PathFindings;
+use crate::address::floating_ip_supervisor::is_candidate;
+use crate::context::NodeContext;
+use crate::peer::peers::PeerRpc;
+use crate::peer::report::{ObservationChange, ProbeSource};
+use crate::runtime::NodeRuntime;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use twinsite_controller::report::REPORT_ROOMS_MAX;
+use twinsite_controller::{
+    AnnouncedView, CertificateView, FloatingIpView, LoadView, MediaView, NodeReport, PathQuality,
+    ProviderView, RedisView, StoreView, UpstreamView,
+};
+use twinsite_model::spec::{FloatingIpSpec, SessionStoreKind};
+use twinsite_model::{ClusterSpec, FloatingIpName, Format, NodeId, RoomKey, State, UpstreamName};
+use twinsite_rooms::{Sessions, StoreRole, StoreStatus};
+
+/// For each address that a node could not serve, one line with the reason and the remedy.
+pub type PreflightFailures = BTreeMap<FloatingIpName, String>;
+
+/// The measurements that need the proxy, the kernel or other programs.
+pub trait HostObservations: Send + 'static {
+    /// Returns the upstreams whose votes changed, or were withdrawn, since the last call.
+    fn take_changed_votes(&mut self, state: &State) -> Vec<UpstreamName>;
+    /// Returns the vote on an upstream, as of the last [`Self::take_changed_votes`].
+    fn vote(&self, upstream: &UpstreamName) -> Option<UpstreamView>;
+    fn facts(&self, state: &State) -> HostFacts;
+    /// Returns why the TLS ports have no certificate.
+    fn missing_certificate(&self) -> Option<String>;
+    fn clients(&self, ip: &FloatingIpSpec) -> ClientActivity;
+    /// Returns the result of the media probes through an address.
+    fn media(&self, ip: &FloatingIpName) -> Option<MediaView>;
+    /// Completes when a change needs an immediate report.
+    fn changed(&mut self) -> impl Future<Output = ObservationChange> + Send;
+}
+
+/// The present facts about a host.
+pub struct HostFacts {
+    pub version: &'static str,
+    pub format_max: Format,
+    /// Whether any upstream has been probed.
+    pub has_votes: bool,
+    /// Whether an upstream at this node's site is not known to be gone.
+    pub is_site_reachable: bool,
+    /// A witness has none.
+    pub proxy: Option<ProxyFacts>,
+    pub obstacles: Arc<PreflightFailures>,
+    /// The address of each responding instance. The error is its invalid text, or `None` if it reports no address.
+    pub announced: BTreeMap<UpstreamName, Result<IpAddr, Option<String>>>,
+    pub redis: RedisView,
+    pub certificate: Option<CertificateView>,
+}
+
+/// The load of a proxy. [`LoadView`] describes the fields.
+#[derive(Debug, Default)]
+pub struct ProxyFacts {
+    pub rooms: BTreeSet<RoomKey>,
+    pub tunnels: u32,
+    pub carried: u32,
+    pub relays: bool,
+    pub is_full: bool,
+}
+
+/// The time since the last sign of a client, at each port of an address.
+#[derive(Debug, Default)]
+pub struct ClientActivity {
+    pub connected: BTreeMap<u16, Duration>,
+    /// The same for the clients beyond the router.
+    pub connected_routed: BTreeMap<u16, Duration>,
+    /// Since such a client acknowledged data on an open connection.
+    pub acknowledged: BTreeMap<u16, Duration>,
+}
+
+/// Returns why a node could serve none of the addresses that it may own.
+pub fn unable_to_serve(state: &State, me: NodeId, obstacles: &PreflightFailures) -> Option<String> {
+    let spec = state.spec.as_ref()?;
+    let mut first = None;
+    for ip in spec.floating_ips.iter().filter(|ip| is_candidate(spec, ip, me)) {
+        let why = obstacles.get(&ip.name)?;
+        first.get_or_insert_with(|| format!("{} could not be served here: {why}", ip.name));
+    }
+    first
+}
+
+/// The sources of a node's reports.
+pub struct ReportBuilder<M: NodeRuntime, P: PeerRpc, H> {
+    context: Arc<NodeContext<M, P>>,
+    host: H,
+    sessions: Sessions,
+    prober: Arc<ExternalProber>,
+    outside: watch::Receiver<ExternalProbeResults>,
+    paths: watch::Receiver<Arc<PathFindings>>,
+}
+
+impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuilder<M, P, H> {
+    fn take_changed_votes(&mut self, state: &State) -> Vec<UpstreamName> {
+        self.host.take_changed_votes(state)
+    }
+
+    fn vote(&self, upstream: &UpstreamName) -> Option<UpstreamView> {
+        self.host.vote(upstream)
+    }
+
+    fn report(&self, state: &State, seq: u64, with_rooms: bool) -> NodeReport {
+        let (context, facts) = (&self.context, self.host.facts(state));
+        let not_ready = facts.proxy.as_ref().and_then(|_| self.not_ready(state, &facts));
+        let proxy = facts.proxy.unwrap_or_default();
+        let is_embedded =
+            state.spec.as_ref().is_none_or(|spec| spec.sessions.store == SessionStoreKind::Embedded);
+        let rooms_max = if is_embedded && with_rooms { REPORT_ROOMS_MAX } else { 0 };
+        let peers_heard = context.peers_heard.lock().clone();
+        let is_busy = self.paths.borrow().is_busy;
+        let mut report = NodeReport {
+            format_max: facts.format_max,
+            version: facts.version.to_owned(),
+            applied: state.revision,
+            not_ready,
+            draining: context.is_draining(),
+            store: self.store(),
+            peers_heard,
+            floating_ips: state
+                .spec
+                .as_ref()
+                .map(|spec| self.floating_ips(spec, &facts.obstacles))
+                .unwrap_or_default(),
+            site_reachable: facts.is_site_reachable,
+            load: LoadView {
+                rooms: u32::try_from(proxy.rooms.len()).unwrap_or(u32::MAX),
+                tunnels: proxy.tunnels,
+                carried: proxy.carried,
+                relays: proxy.relays,
+                is_full: proxy.is_full,
+                is_busy,
+            },
+            faults: context.faults.all(),
+            redis: facts.redis,
+            certificate: facts.certificate,
+            rooms_in_use: proxy.rooms.into_iter().take(rooms_max).collect(),
+            ..NodeReport::empty(context.me, context.incarnation, seq)
+        };
+        let token = *context.announced_token.lock();
+        for (upstream, seen) in facts.announced {
+            match seen {
+                Ok(address) => report.announced.push(AnnouncedView { upstream, address, token }),
+                Err(text) => drop(report.unannounced.insert(upstream, text)),
+            }
+        }
+        report
+    }
+
+    async fn changed(&mut self) -> ObservationChange {
+        tokio::select! {
+            biased;
+            change = self.host.changed() => change,
+            () = self.context.report_soon.notified() => ObservationChange::Rest,
+            Ok(()) = self.outside.changed() => ObservationChange::Rest,
+            Ok(()) = self.paths.changed() => ObservationChange::Rest,
+        }
+    }
+}
+
+impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
+    pub fn new(
+        context: Arc<NodeContext<M, P>>,
+        host: H,
+        sessions: Sessions,
+        prober: Arc<ExternalProber>,
+        paths: watch::Receiver<Arc<PathFindings>>,
+    ) -> Self {
+        Self { context, host, sessions, outside: prober.answers(), prober, paths }
+    }
+
+    fn not_ready(&self, state: &State, facts: &HostFacts) -> Option<String> {
+        if !facts.has_votes && state.spec.as_ref().is_none_or(|spec| !spec.upstreams.is_empty()) {
+            return Some("no upstream has been probed yet".to_owned());
+        }
+        // An older leader has no reasons for single addresses.
+        let for_all = state.spec.as_ref().filter(|_| state.format < Format::AVAILABILITY);
+        let for_all =
+            for_all.and_then(|spec| self.unserved_route(spec).or_else(|| self.missing_certificate(spec)));
+        for_all.or_else(|| unable_to_serve(state, self.context.me, &facts.obstacles))
+    }
+
+    /// Returns why traffic that a provider routes here would be lost.
+    fn unserved_route(&self, spec: &ClusterSpec) -> Option<String> {
+        let mut routed = spec.floating_ips.iter().filter(|ip| ip.provider.is_routed());
+        routed.find_map(|ip| {
+            Some(format!("{}: {}", ip.name, self.context.ip_driver.of(&ip.name)?.observe().error?))
+        })
+    }
+
+    fn missing_certificate(&self, spec: &ClusterSpec) -> Option<String> {
+        spec.floating_ips.iter().find(|ip| !ip.tls_ports.is_empty())?;
+        Some(format!("it has no certificate: {}", self.host.missing_certificate()?))
+    }
+
+    fn store(&self) -> StoreView {
+        let status = *self.sessions.store_status().borrow();
+        match status {
+            StoreStatus::Up { role: StoreRole::Embedded } => StoreView::Embedded,
+            StoreStatus::Up { role: StoreRole::Primary } => StoreView::Reachable,
+            StoreStatus::Down { why } => StoreView::Unreachable { detail: why.to_string() },
+        }
+    }
+
+    /// Returns the observations of each address that has any.
+    fn floating_ips(
+        &self,
+        spec: &ClusterSpec,
+        obstacles: &PreflightFailures,
+    ) -> BTreeMap<FloatingIpName, FloatingIpView> {
+        let (outside, paths) = (Arc::clone(&self.outside.borrow()), Arc::clone(&self.paths.borrow()));
+        let mut providers = self.context.provider_statuses.each::<M>();
+        let mut views = BTreeMap::new();
+        for ip in &spec.floating_ips {
+            let mut view = FloatingIpView {
+                outside: outside.get(&ip.name).map(|result| result.view(&spec.cluster)),
+                unable: obstacles.get(&ip.name).cloned(),
+                path: paths.own.get(&ip.name).cloned().unwrap_or_default(),
+                observer: paths.observed.get(&ip.name).cloned().unwrap_or_default(),
+                ..FloatingIpView::default()
+            };
+            let driver = self.context.ip_driver.of(&ip.name);
+            if let Some(driver) = &driver {
+                let (seen, clients) = (driver.observe(), self.host.clients(ip));
+                (view.held, view.foreign_host, view.drained) =
+                    (seen.attached, seen.foreign_host, driver.drained());
+                (view.last_clients, view.last_routed_clients) = (clients.connected, clients.connected_routed);
+                view.last_traffic = clients.acknowledged;
+            }
+            if let Some(status) = providers.remove(&ip.name).filter(|_| ip.provider.is_routed()) {
+                let provider = status.provider();
+                let is_able = u8::from(provider == ProviderView::Able);
+                metrics::gauge!("twinsite_provider_able", "floating_ip" => ip.name.to_string()).set(is_able);
+                (view.routing, view.call, view.provider) = (status.routing, status.call, Some(provider));
+            }
+            let ports = self.prober.ports(&ip.name);
+            view.observer.has_reached = ports.states.values().any(|state| *state != PathQuality::Unreached);
+            view.observer.silent_for = ports.silent_since.map(|since| M::boot_now().since(since));
+            view.observer.ports = ports.states;
+            // The holder cannot observe traffic from outside.
+            view.media = self.host.media(&ip.name).filter(|_| view.held.is_none());
+            if driver.is_some() || view != FloatingIpView::default() {
+                views.insert(ip.name.clone(), view);
+            }
+        }
+        views
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_address_that_could_be_served_is_enough() {
+        let mut spec = crate::example::spec();
+        let mut second = spec.floating_ips[0].clone();
+        second.name = "second".parse().unwrap();
+        let names = [spec.floating_ips[0].name.clone(), second.name.clone()];
+        spec.floating_ips = vec![spec.floating_ips[0].clone(), second];
+        let me = spec.candidates(&spec.floating_ips[0]).next().unwrap().id;
+        let state = State { spec: Some(Arc::new(spec)), ..State::default() };
+        let why = "port 80 is taken".to_owned();
+        let mut obstacles = PreflightFailures::from([(names[0].clone(), why.clone())]);
+        assert_eq!(unable_to_serve(&state, me, &obstacles), None);
+        obstacles.insert(names[1].clone(), why);
+        assert!(unable_to_serve(&state, me, &obstacles).is_some_and(|reason| reason.contains("port 80")));
+        assert_eq!(unable_to_serve(&state, NodeId(99), &obstacles), None, "it may own none");
+    }
+}

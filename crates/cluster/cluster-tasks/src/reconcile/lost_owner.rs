@@ -1,0 +1,59 @@
+//! Finds the connections that a lost owner has left at this host's meeting instances. An instance that keeps them would
+//! take a returning participant for an intruder.
+
+use crate::address::arrivals::assignment;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use twinsite_model::{FloatingIpName, NodeId, Reason, State};
+
+/// The two ends of the connections to abort.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StaleConnections {
+    pub servers: Vec<SocketAddr>,
+    pub clients: Vec<IpAddr>,
+}
+
+/// Returns the connections of the silent node from which an address has moved. A node that responds, or that still has
+/// an address, is spared.
+pub(super) fn stale_connections(
+    state: &State,
+    ip: &FloatingIpName,
+    reachable: &BTreeSet<NodeId>,
+) -> Option<StaleConnections> {
+    let spec = state.spec.as_ref()?;
+    let operation = assignment(state, ip).filter(|operation| operation.reason == Reason::OwnerSilent)?;
+    let lost = spec.node(operation.from.as_ref()?.node)?;
+    let mut owners = spec.floating_ips.iter().filter_map(|ip| state.owner(&ip.name));
+    if reachable.contains(&lost.id) || owners.any(|owner| owner.node == lost.id) {
+        return None;
+    }
+    let is_shared = |host: &IpAddr| {
+        host.is_loopback() || spec.nodes.iter().any(|node| node.id != lost.id && node.peer.ip() == *host)
+    };
+    let clients =
+        lost.http.iter().chain([&lost.peer]).map(SocketAddr::ip).filter(|host| !is_shared(host)).collect();
+    let servers = spec.upstreams.iter().filter_map(|upstream| upstream.address.parse().ok()).collect();
+    Some(StaleConnections { servers, clients })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::example::{ip, moved_state};
+    use std::sync::Arc;
+    use twinsite_model::StepResult;
+
+    #[test]
+    fn only_a_node_that_is_still_silent_loses_its_connections() {
+        let mut state = moved_state(StepResult::TimedOut);
+        let clients = |state: &State, reachable: &[u64]| {
+            stale_connections(state, &ip(), &reachable.iter().copied().map(NodeId).collect())
+                .map(|stale| stale.clients)
+        };
+        assert_eq!(clients(&state, &[3]), None, "a planned move");
+        Arc::make_mut(&mut state.history[0]).reason = Reason::OwnerSilent;
+        let lost = state.spec.as_ref().unwrap().nodes[0].peer.ip();
+        assert!(clients(&state, &[3]).unwrap().contains(&lost));
+        assert_eq!(clients(&state, &[1, 3]), None);
+    }
+}

@@ -1,0 +1,72 @@
+//! Sends single probes through this host's kernel.
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use std::net::SocketAddr;
+use std::time::Duration;
+use twinsite_cluster_tasks::{
+    PATH_PROBE_TIMEOUT, ProbeOutcome, ProbeSender, ProbeSize, ProbeTarget, Responder,
+};
+use twinsite_connector::Connector;
+use twinsite_health::{
+    IdentityPage, PathProbeError, probe_handshake, probe_handshake_from, probe_identity, probe_padded,
+    probe_port,
+};
+use twinsite_model::dial::DialMap;
+
+pub(crate) struct KernelProbeSender {
+    dial: DialMap,
+    connector: Connector,
+}
+
+impl KernelProbeSender {
+    pub(crate) fn new(dial: DialMap) -> Self {
+        Self { connector: Connector::new(dial.clone()), dial }
+    }
+}
+
+impl ProbeSender for KernelProbeSender {
+    fn resolve(&self, address: SocketAddr) -> SocketAddr {
+        self.dial.resolve(address)
+    }
+
+    fn identify(&self, address: SocketAddr, timeout: Duration) -> BoxFuture<'_, Result<Responder, String>> {
+        async move {
+            let IdentityPage { cluster, node, token, incarnation } =
+                probe_identity(&self.connector, address, timeout).await?;
+            Ok(Responder { cluster, node, token, incarnation })
+        }
+        .boxed()
+    }
+
+    fn connect(&self, address: SocketAddr, timeout: Duration) -> BoxFuture<'_, Result<(), String>> {
+        probe_port(&self.connector, address, timeout).boxed()
+    }
+
+    fn probe_path(&self, target: ProbeTarget, size: ProbeSize) -> BoxFuture<'_, ProbeOutcome> {
+        send(&self.connector, target, size).boxed()
+    }
+}
+
+async fn send(connector: &Connector, target: ProbeTarget, size: ProbeSize) -> ProbeOutcome {
+    let result = match (target, size) {
+        (ProbeTarget::HandshakeFrom(source, at), _) => {
+            probe_handshake_from(source, at, PATH_PROBE_TIMEOUT).await
+        }
+        (ProbeTarget::Floating(at, _) | ProbeTarget::Host(at), ProbeSize::Large) => {
+            probe_padded(connector, at, PATH_PROBE_TIMEOUT).await
+        }
+        (
+            ProbeTarget::Floating(at, _)
+            | ProbeTarget::Host(at)
+            | ProbeTarget::Handshake(at)
+            | ProbeTarget::HostPort(at),
+            _,
+        ) => probe_handshake(connector, at, PATH_PROBE_TIMEOUT).await,
+    };
+    match result {
+        Ok(()) => ProbeOutcome::Complete,
+        Err(PathProbeError::Late) => ProbeOutcome::Connected,
+        Err(PathProbeError::Unconnected) => ProbeOutcome::Unconnected,
+    }
+}

@@ -1,0 +1,71 @@
+//! The proxy and the kernel's sockets, as a move or a stop uses them.
+
+use super::HostRelay;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use std::net::IpAddr;
+use std::time::Duration;
+use twinsite_cluster_tasks::ClientConnections;
+use twinsite_controller::LeaseStopReason;
+use twinsite_floating_ip::{OpenConnection, sending_connections};
+use twinsite_model::FloatingIpName;
+use twinsite_proxy::CloseMode;
+
+impl ClientConnections for HostRelay {
+    fn served(&self) -> Vec<FloatingIpName> {
+        self.proxy.served().into_iter().map(|(ip, _)| ip).collect()
+    }
+
+    fn set_draining(&self, ip: &FloatingIpName, is_draining: bool) {
+        if is_draining { self.proxy.drain_floating(ip) } else { self.proxy.undrain_floating(ip) }
+    }
+
+    fn drain_own_addresses(&self) {
+        self.proxy.set_draining(true);
+    }
+
+    fn requests_ended<'a>(&'a self, ip: &'a FloatingIpName, keeps: bool) -> BoxFuture<'a, ()> {
+        self.proxy.drained(ip, keeps).boxed()
+    }
+
+    fn sending(&self, address: IpAddr) -> BoxFuture<'_, Vec<OpenConnection>> {
+        async move {
+            let listed = tokio::task::spawn_blocking(move || sending_connections(address)).await;
+            listed.unwrap_or_else(|error| Err(error.into())).unwrap_or_else(|error| {
+                tracing::warn!(%address, %error, "listing the connections failed; the drain may end early");
+                Vec::new()
+            })
+        }
+        .boxed()
+    }
+
+    fn close<'a>(
+        &'a self,
+        ip: &'a FloatingIpName,
+        why: LeaseStopReason,
+        timeout: Duration,
+    ) -> BoxFuture<'a, ()> {
+        let mode = match why {
+            LeaseStopReason::Planned => CloseMode::Planned,
+            LeaseStopReason::Involuntary => CloseMode::Involuntary,
+        };
+        self.proxy.close_floating(ip, mode, timeout).boxed()
+    }
+
+    fn has_kept_requests(&self) -> bool {
+        let load = self.proxy.kept(false);
+        load.requests > load.event_streams
+    }
+
+    fn close_kept(&self) -> BoxFuture<'_, ()> {
+        self.close_all().boxed()
+    }
+
+    fn stop_accepting_routed(&self) {
+        self.closing.cancel();
+    }
+
+    fn end(&self, keeps: bool, grace: Duration) -> BoxFuture<'_, ()> {
+        if keeps { self.proxy.retire().boxed() } else { self.proxy.shutdown(grace).boxed() }
+    }
+}
