@@ -79,8 +79,11 @@ impl Relay {
         handovers.retain(|ip, handover| {
             let Some(operation) = handover.operation else { return true };
             let is_routed_here = handover.sweep.is_routed && arrivals.of(ip) != Arrival::Completed;
-            let next = next_owner(state, ip, operation, is_routed_here).filter(|node| *node != self.0.me);
-            handover.sweep.targets = next.into_iter().collect();
+            let next = next_owner(state, ip, operation, is_routed_here);
+            // The address may return to this node while the provider still works on the move away.
+            if let Some(node) = next.filter(|node| *node != self.0.me) {
+                handover.sweep.targets = vec![node];
+            }
             next.is_some()
         });
         for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips) {

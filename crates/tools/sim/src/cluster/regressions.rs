@@ -5,6 +5,7 @@ use super::plan::Plan;
 use super::report::Run;
 use super::run_seed::SimulationRun;
 use super::world::operators::operate;
+use super::world::paths::HostProbes;
 use crate::clock::{MS, TrueTime};
 use crate::runtime::{Executor, spawn};
 use std::sync::Arc;
@@ -152,6 +153,21 @@ fn a_new_witness_makes_no_headline_good_while_clients_fail() {
             assert_ne!(cluster.headline_severity(), Some(Severity::Good));
         }
     });
+}
+
+/// With `lan`, the delay of a move is shorter than the time that the probes of a standby's own address need for a verdict.
+#[test]
+fn a_port_that_closes_at_all_hosts_moves_nothing() {
+    for obstacle in [Obstacle::LastPortDropped, Obstacle::PortDropped] {
+        check(Plan { host_probes: HostProbes::Refused, ..Plan::fixed(&[1, 3, 5]) }, |cluster| {
+            cluster.wait_for_service(10_000 * MS);
+            cluster.run_with_requests(Executor::now() + 3_000 * MS);
+            cluster.nodes[..2].iter().for_each(|node| node.kernel.obstruct(Some(obstacle)));
+            cluster.run_with_requests(Executor::now() + 10_000 * MS);
+            assert_eq!(cluster.leader_state().unwrap().history.len(), 1, "{obstacle:?}");
+            assert_eq!(cluster.headline_severity(), Some(Severity::Critical));
+        });
+    }
 }
 
 /// The second owner fails too, so the address waits for the first one's back-off. The liveness rule checks the whole time.

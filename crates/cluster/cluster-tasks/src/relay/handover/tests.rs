@@ -103,6 +103,9 @@ async fn the_handover_of_a_routed_address_lasts_until_its_route_has_changed() {
     state.floating_ips[&ip()].owner = Some(owner(4, 6));
     arrivals.update(&state, |_| Vec::new());
     assert_eq!(targets(&state, &arrivals), Some(vec![NodeId(4)]), "the first target has failed");
+    state.floating_ips[&ip()].owner = Some(owner(1, 7));
+    arrivals.update(&state, |_| Vec::new());
+    assert_eq!(targets(&state, &arrivals), Some(vec![NodeId(4)]), "the route may still leave for a moment");
     arrivals.complete(&ip());
     assert_eq!(targets(&state, &arrivals), None);
 }

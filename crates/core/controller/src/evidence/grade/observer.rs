@@ -115,6 +115,11 @@ impl<'a> Observer<'a> {
         of_port.or_else(|| self.results.candidates.get(&host)).copied().unwrap_or_default()
     }
 
+    /// Whether the last probe of a candidate's own address has failed. A verdict takes longer than the shortest delay of a move.
+    pub(super) fn doubts_host(&self, host: NodeId, probe: Probe) -> bool {
+        self.results.candidates.contains_key(&host) && self.at_host(host, probe) == PathQuality::Unknown
+    }
+
     /// Whether the probe succeeds at any candidate's own address.
     pub(super) fn reaches_a_host(&self, probe: Probe) -> bool {
         self.results.candidates.keys().any(|host| self.at_host(*host, probe) == PathQuality::Good)
@@ -122,7 +127,10 @@ impl<'a> Observer<'a> {
 
     /// Whether the probe once succeeded at the candidates' own addresses, and now succeeds at none.
     pub(super) fn fails_everywhere(&self, probe: Probe) -> bool {
-        let mut results = self.results.candidates.keys().map(|host| self.at_host(*host, probe));
-        !self.reaches_a_host(probe) && results.any(|it| it.is_bad() || it == PathQuality::Unsteady)
+        let fails = |host: &NodeId| {
+            let quality = self.at_host(*host, probe);
+            quality.is_bad() || quality == PathQuality::Unsteady || self.doubts_host(*host, probe)
+        };
+        !self.reaches_a_host(probe) && self.results.candidates.keys().any(fails)
     }
 }

@@ -241,6 +241,7 @@ impl<'a> Outside<'a> {
         let fault = probes.filter(|probe| !is_reached(*probe)).find_map(|probe| {
             let observer = farthest.clone().find(|it| match it.at_host(node, probe) {
                 PathQuality::Unreached => it.reaches_a_host(probe),
+                PathQuality::Unknown => it.doubts_host(node, probe) && self.judge(probe).is_some(),
                 quality => quality.is_bad() && (it.reaches_a_host(probe) || self.judge(probe).is_some()),
             })?;
             let is_lossy = observer.at_host(node, probe).is_lossy();

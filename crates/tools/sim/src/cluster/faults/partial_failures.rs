@@ -93,8 +93,9 @@ impl SimulationRun {
                 // The run ends before the first back-off does.
                 PartialFailure::Following(_) => spec.candidates(ip).count() - 1,
                 // Without probes of the standbys, only an attempt shows that they share the fault.
-                PartialFailure::All(Obstacle::LastPortDropped) => {
-                    usize::from(!self.plan.host_probes.respond())
+                // A routed address gets one attempt, and another address one at each candidate.
+                PartialFailure::All(Obstacle::LastPortDropped) if !self.plan.host_probes.respond() => {
+                    if ip.provider.is_routed() { 1 } else { spec.candidates(ip).count() - 1 }
                 }
                 _ if is_local && obstacle.is_some_and(|it| !it.is_harmless() && !it.is_load()) => {
                     1 + usize::from(self.hides_black_hole(which, obstacle))
@@ -201,7 +202,7 @@ mod tests {
 
     /// Random seeds draw each failure too rarely to check a change of the grades.
     #[test]
-    #[ignore = "takes 20 s"]
+    #[ignore = "takes 30 s"]
     fn every_lasting_partial_failure_is_handled() {
         let rounds = if twinsite_test_support::is_strict() { 6 } else { 1 };
         let violations = (1..).zip(PARTIAL_FAILURES.repeat(rounds)).filter_map(|(seed, failure)| {
