@@ -13,5 +13,7 @@ RUN test -x /usr/sbin/update-ca-certificates || { apt-get update \
  && apt-get install --yes --no-install-recommends ca-certificates \
  && rm --recursive /var/lib/apt/lists/*; }
 COPY --from=package /package/files/usr/bin/twinsite /usr/bin/twinsite
+# The node refuses a reload in a container, which would end with the former process.
+ENV container=docker
 ENTRYPOINT ["/usr/bin/twinsite"]
 CMD ["--help"]

@@ -36,6 +36,8 @@ services:
     command: [node, --config, /etc/twinsite/node.toml, --log, json]
     depends_on: [guardian]
     cap_add: [NET_ADMIN, NET_BIND_SERVICE, NET_RAW, SYS_NICE]
+    # For the relay, which keeps connections through a switchover.
+    devices: [/dev/net/tun]
     oom_score_adj: -500
     ulimits:
       nofile: 65536

@@ -37,7 +37,9 @@ setInterval(async () => {
   report?.forEach((entry) => {
     if (entry.type !== "inbound-rtp" || entry.packetsReceived <= (packets.get(entry.id) ?? 0)) return;
     packets.set(entry.id, entry.packetsReceived);
-    const server = report.get(report.get(report.get(entry.transportId).selectedCandidatePairId).remoteCandidateId);
+    // Firefox marks the pair, and Chromium names it.
+    const pair = [...report.values()].find((it) => it.selected) ?? report.get(report.get(entry.transportId).selectedCandidatePairId);
+    const server = report.get(pair.remoteCandidateId);
     const now = Date.now();
     [path, silence, heardAt, steadySince] = [`${server.protocol} ${server.address}`, Math.max(silence, now - heardAt), now, Math.min(steadySince, now)];
   });

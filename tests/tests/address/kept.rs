@@ -1,18 +1,18 @@
 //! Connections outlast planned moves and reloads, and a failure of the relay costs one reconnect.
 #![allow(clippy::print_stdout, reason = "the manual has these figures")]
 
+mod faults;
 mod fixture;
+mod reloads;
 mod traffic;
 mod visitors;
 
 use fixture::{Fixture, SOON};
 use rustix::process::{Resource, getrlimit};
 use serde_json::Value;
-use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
-use traffic::{Kind, Record};
+use traffic::Kind;
 use twinsite_lab::layout::{HTTP_PORT, PEER_PORT};
 use twinsite_model::spec::{HumanDuration, from_toml};
 use twinsite_tests::{
@@ -22,21 +22,26 @@ use visitors::{Delay, visit_during};
 
 const SECOND: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// The time of the liveness rule with `wan`.
-const LIVENESS: Duration = Duration::from_millis(13_900);
 
 /// Starts a lab in which `gra-1` serves these WebSockets, an event stream, a download and an upload.
 fn start(is_ipv6: bool, is_routed: bool, sockets: usize) -> Option<Fixture> {
     start_with_firewalls(is_ipv6, is_routed, sockets, &[])
 }
 
-fn start_with_firewalls(is_ipv6: bool, is_routed: bool, sockets: usize, hosts: &[&str]) -> Option<Fixture> {
+fn start_without_clients(is_ipv6: bool, is_routed: bool) -> Option<Fixture> {
     require("nft").filter(|_| lab_is_possible())?;
-    let fixture = Fixture::start(is_ipv6, is_routed);
+    Some(Fixture::start(is_ipv6, is_routed)).inspect(|fixture| fixture.switch_to("gra-1"))
+}
+
+fn start_with_firewalls(is_ipv6: bool, is_routed: bool, sockets: usize, hosts: &[&str]) -> Option<Fixture> {
+    let fixture = start_without_clients(is_ipv6, is_routed)?;
     for host in hosts {
         fixture.add_firewall(host);
     }
-    fixture.switch_to("gra-1");
+    Some(with_clients(fixture, sockets))
+}
+
+fn with_clients(fixture: Fixture, sockets: usize) -> Fixture {
     fixture.clients.add(Kind::Talking, sockets, SECOND * (1 + sockets as u32 / 300));
     for kind in [Kind::Listening, Kind::Events, Kind::Download, Kind::Upload] {
         fixture.clients.add(kind, 1, Duration::ZERO);
@@ -44,7 +49,7 @@ fn start_with_firewalls(is_ipv6: bool, is_routed: bool, sockets: usize, hosts: &
     assert_eq!(fixture.closes(), 0);
     fixture.clients.records.forget_pauses();
     fixture.take_senders();
-    Some(fixture)
+    fixture
 }
 
 fn carried(fixture: &Fixture, node: &str, count: usize) -> Value {
@@ -135,48 +140,6 @@ fn rare_requests_that_begin_during_a_move_are_answered() {
     assert_undisturbed(&fixture);
 }
 
-/// Reloads owners, carriers and standbys, and once with a program that fails.
-fn connections_outlast_reloads(is_routed: bool) {
-    let Some(fixture) = start(false, is_routed, 20) else { return };
-    for node in ["gra-1", "gra-2", "gra-1", "sbg-1"] {
-        fixture.reload(node);
-        assert_eq!(fixture.closes(), 0, "after the reload of {node}");
-    }
-    fixture.switch_to("gra-1");
-    carried(&fixture, "gra-1", 24);
-    let mut control = UnixStream::connect(fixture.config("gra-1").with_file_name("data/node.sock")).unwrap();
-    writeln!(control, r#"{{"reload": {{"program": "/bin/false"}}}}"#).unwrap();
-    let response = BufReader::new(control).lines().next().unwrap().unwrap();
-    assert!(response.contains("the former program runs again"), "{response}");
-    fixture.switch_to("gra-1");
-    // A new guardian must not take the first process for a hung node.
-    fixture.lab.done("kill", &["gra-1/guardian"]);
-    fixture.lab.done("start", &["gra-1/guardian"]);
-    std::thread::sleep(2 * SECOND);
-    assert_undisturbed(&fixture);
-
-    // The first process has no state any more. Its successor tells it that a room has moved.
-    for site in ["sbg", "gra"] {
-        fixture
-            .lab
-            .ask(&["sessions", "move", "--to", site, "--within", "0s", "--over", "1s"])
-            .assert_success();
-        fixture.lab.ask(&["sessions", "stay"]).assert_success();
-    }
-    let has_moved = |(kind, record): &(Kind, Record)| *kind != Kind::Talking || record.closes > 0;
-    wait_until("all rooms have moved", SOON, || fixture.clients.records.all().iter().all(has_moved));
-}
-
-#[test]
-fn connections_outlast_reloads_of_every_role() {
-    connections_outlast_reloads(false);
-}
-
-#[test]
-fn rare_connections_outlast_reloads_with_a_routed_address() {
-    connections_outlast_reloads(true);
-}
-
 /// The route changes after the move has ended unverified. The former owner still hands over, also the newer connections.
 #[test]
 fn connections_outlast_a_provider_that_is_slower_than_its_timeout() {
@@ -198,67 +161,13 @@ fn connections_outlast_a_provider_that_is_slower_than_its_timeout() {
     wait_until("the new route", SOON, || fixture.take_senders().contains(&"sbg-1"));
     assert_eq!(fixture.closes(), 0);
     carried(&fixture, "gra-1", 11);
-}
 
-#[test]
-fn the_loss_of_a_carrier_costs_one_reconnect() {
-    failures_of_the_relay_cost_one_reconnect(&[("kill", "gra-1")]);
-}
-
-#[test]
-fn rare_other_failures_of_the_relay_cost_one_reconnect() {
-    failures_of_the_relay_cost_one_reconnect(&[
-        ("freeze", "gra-1"),
-        ("kill", "sbg-1"),
-        ("freeze", "sbg-1"),
-        ("cut", "sbg"),
-        ("flush", "gra-1"),
-        ("flush", "sbg-1"),
-    ]);
-}
-
-/// `gra-1` carries the connections and `sbg-1` relays them, when each fault strikes.
-fn failures_of_the_relay_cost_one_reconnect(faults: &[(&str, &str)]) {
-    let Some(fixture) = start(true, false, 20) else { return };
-    let lab = &fixture.lab;
-    let epoch = |status: &Value| {
-        status["floating_ips"][0]["owner"]["token"].as_str().unwrap()[2..].parse::<usize>().unwrap()
-    };
-    let flush =
-        |host| ["nft flush ruleset", "ip -6 rule flush priority 10"].map(|line| lab.run_on(host, line));
-    for (round, &(fault, host)) in faults.iter().enumerate() {
-        // A restart ends the connections of the last round.
-        fixture.switch_to("gra-1");
-        for other in ["gra-2", "sbg-1", "sbg-2"].into_iter().filter(|_| round > 0) {
-            lab.done("kill", &[other]);
-            lab.done("start", &[other]);
-            fixture.settle();
-        }
-        fixture.wait_for_data(SOON);
-        fixture.switch_to("sbg-1");
-        let (before, closes) = (epoch(&carried(&fixture, "gra-1", 24)), fixture.wait_for_data(SOON));
-        fixture.take_senders();
-        let began = Instant::now();
-        match fault {
-            "cut" => drop(lab.done("link", &["gra", host, "--cut"])),
-            "flush" => drop(flush(host)),
-            _ => drop(lab.done(fault, &[host])),
-        }
-        std::thread::sleep(SECOND / 5); // packets in transit prove nothing
-        let after = fixture.wait_for_data(time_limit(LIVENESS));
-        let took = began.elapsed();
-        let reconnects =
-            after.iter().zip(closes).map(|(after, before)| after.1.closes - before.1.closes).max();
-        let (senders, status) =
-            (fixture.take_senders(), lab.wait("an owner", |status| owner(status).is_some()));
-        println!(
-            "{fault} {host}: all have data after {took:.1?}, with {reconnects:?} reconnects; sent by {senders:?}"
-        );
-        assert!(reconnects <= Some(1) && senders.len() <= 1 + epoch(&status) - before);
-        lab.done("link", &["gra", "sbg", "--heal"]);
-        lab.control("thaw", &[host]);
-        lab.control("start", &[host]);
-    }
+    // A site that may no longer own the address gives it up.
+    let has_address = || fixture.lab.run_on("gra-2", "ip address show dev lo").contains("10.88.0.99");
+    assert!(has_address());
+    spec.floating_ips[0].sites.remove(0);
+    fixture.lab.apply(&spec);
+    wait_until("the removal of the address", SOON, || !has_address());
 }
 
 /// Prints the processor time, which includes the proxy. The limit on open files may allow fewer WebSockets.

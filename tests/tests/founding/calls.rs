@@ -1,4 +1,4 @@
-//! A call with real sound, between Chromium and mediasoup, through moves and losses.
+//! A call with real sound, between a browser and mediasoup, through moves and losses.
 
 use super::SOON;
 use super::hosts::{DESK, are_possible};
@@ -23,7 +23,16 @@ struct Call {
 
 impl Call {
     fn start(mode: AnnounceMode, forward: bool, edit: fn(&mut ClusterSpec)) -> Option<Self> {
-        let (chromium, scripts) = (require("chromium")?, installed_scripts("media")?);
+        Self::start_in("chromium", mode, forward, edit)
+    }
+
+    fn start_in(
+        program: &str,
+        mode: AnnounceMode,
+        forward: bool,
+        edit: fn(&mut ClusterSpec),
+    ) -> Option<Self> {
+        let (program, scripts) = (require(program)?, installed_scripts("media")?);
         require_file(scripts.join("mediasoup-worker").to_str()?).filter(|_| are_possible())?;
         let sites = TwoSites::new(|spec| {
             spec.sites.iter_mut().filter(|site| !site.witness).for_each(|site| site.announce = mode);
@@ -42,7 +51,7 @@ impl Call {
         }
         sites.start();
         let mut browser = sites.command(DESK);
-        browser.arg("node").arg(scripts.join("call.mjs")).arg(chromium).arg("http://203.0.113.10");
+        browser.arg("node").arg(scripts.join("call.mjs")).arg(program).arg("http://203.0.113.10");
         browser.env("TMPDIR", sites.0.folder.path()).stdin(Stdio::piped()).stdout(Stdio::piped());
         Some(Self { browser: browser.spawn().unwrap(), sites })
     }
@@ -195,4 +204,20 @@ fn maintenance_with_the_address_of_the_site() {
 #[test]
 fn maintenance_with_forwarding() {
     maintenance(AnnounceMode::Floating, true);
+}
+
+/// Firefox's checks do not direct the instance to the new owner.
+#[test]
+fn a_forwarded_call_in_firefox_reconnects_once_in_a_switchover() {
+    let Some(mut call) = Call::start_in("firefox-esr", AnnounceMode::Floating, true, |_| {}) else { return };
+    call.hears("join", &[AT_FLOATING]);
+    // A new call counts as stranded in any browser, until its first check.
+    for _ in 0..3 {
+        call.hears("stay", &[AT_FLOATING]);
+    }
+    let plan = call.sites.ask(&["switchover", "--to", "sbg", "--plan"]).out;
+    assert!(plan.contains("2 connections would reconnect, because their media may not follow"), "{plan}");
+    call.sites.switch_to("sbg");
+    call.hears("join", &[AT_GRA, AT_FLOATING]);
+    call.hears("stay", &[AT_GRA, AT_FLOATING]);
 }

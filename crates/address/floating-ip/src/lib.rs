@@ -21,10 +21,13 @@ pub use netlink::{
     ClientPath, ExpectedHolder, ForwardedAddress, ForwardingError, HostFinding, HostListener, HostListeners,
     Netlink, NetworkReading, OpenConnection, Program, ReplyRoute, TableSharing, UNBLOCK_WINDOW_MAX,
     abort_connections, abort_listeners, clear, forward_media, install_rules, installed_rules,
-    is_beyond_router, is_local, obstacle, packets_are_not_forwarded, preflight_check, remove_rules,
-    route_replies, sending_connections, take_over, tickle_clients,
+    is_beyond_router, is_local, obstacle, packets_are_not_forwarded, preflight_check, remove_routed,
+    remove_rules, route_replies, sending_connections, take_over, tickle_clients,
 };
-pub use netlink::{IceCheck, IceCheckReader, RelayDevice, client_path, open_connections, relay_obstacle};
+pub use netlink::{
+    HandshakeHold, IceCheck, IceCheckReader, RelayDevice, client_path, open_connections, probe_client,
+    relay_obstacle,
+};
 pub use provider::{
     AddressProvider, AddressProviderError, ConnectionAcceptor, Fencing, Observation, ProviderFuture,
 };

@@ -17,6 +17,7 @@
 //! that pauses a guest stops that clock too.
 
 mod address;
+mod connection_tracking;
 mod fence;
 mod forwarding;
 mod forwarding_rules;
@@ -43,7 +44,7 @@ pub use inspect::open_connections::{
 };
 pub use inspect::preflight::{ExpectedHolder, HostFinding, obstacle, preflight_check};
 pub use neighbours::tickle::tickle_clients;
-pub use relay::{RelayDevice, relay_obstacle};
+pub use relay::{HandshakeHold, RelayDevice, probe_client, relay_obstacle};
 pub use reply_routes::{ReplyRoute, route_replies};
 
 use crate::clock::{Lease, boot_now};
@@ -386,6 +387,11 @@ pub fn clear(
 /// Adds an address to an interface permanently, unless this host already has it.
 pub(crate) fn ensure_assigned(ip: IpAddr, interface: &InterfaceName) -> Result<(), AddressProviderError> {
     if_missing(ip, interface, |address| address.interface().and_then(|on| address.put(on.index, None)))
+}
+
+/// Removes a routed address that this program may have added to an interface. Other assignments of it stay.
+pub fn remove_routed(ip: IpAddr, interface: &InterfaceName) -> io::Result<()> {
+    AddressHandle::open(ip, interface.as_str())?.remove()
 }
 
 /// Checks that this host has the address, or that the interface for it exists. Read-only.

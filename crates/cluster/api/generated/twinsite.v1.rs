@@ -462,6 +462,8 @@ pub enum MoveReason {
     Reconfigured = 11,
     /// The owner is alive, but the other nodes get no response at the address.
     Unreachable = 12,
+    /// An operator requested the move with `Move.close`.
+    OperatorClose = 13,
 }
 impl MoveReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -483,6 +485,7 @@ impl MoveReason {
             Self::OwnerStopped => "MOVE_REASON_OWNER_STOPPED",
             Self::Reconfigured => "MOVE_REASON_RECONFIGURED",
             Self::Unreachable => "MOVE_REASON_UNREACHABLE",
+            Self::OperatorClose => "MOVE_REASON_OPERATOR_CLOSE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -501,6 +504,7 @@ impl MoveReason {
             "MOVE_REASON_OWNER_STOPPED" => Some(Self::OwnerStopped),
             "MOVE_REASON_RECONFIGURED" => Some(Self::Reconfigured),
             "MOVE_REASON_UNREACHABLE" => Some(Self::Unreachable),
+            "MOVE_REASON_OPERATOR_CLOSE" => Some(Self::OperatorClose),
             _ => None,
         }
     }
@@ -2309,6 +2313,9 @@ pub struct Move {
     /// Return the plan without starting the move.
     #[prost(bool, tag = "5")]
     pub plan_only: bool,
+    /// Make the present clients reconnect, also those whose connections were kept in earlier moves. It needs format 17.
+    #[prost(bool, tag = "6")]
+    pub close: bool,
     /// The destination; the best node if unset.
     #[prost(oneof = "r#move::To", tags = "2, 3")]
     pub to: ::core::option::Option<r#move::To>,
@@ -2357,7 +2364,7 @@ pub struct Plan {
     /// Number of past moves whose median gives predicted_outage_ms. If 0, the prediction uses only the configured timings.
     #[prost(uint32, tag = "11")]
     pub predicted_from_moves: u32,
-    /// Whether the owner would keep its connections, so that no room and no tunnel reconnects.
+    /// Whether the owner would keep its connections, so that only `stranded_tunnels` reconnect.
     #[prost(bool, tag = "12")]
     pub keeps_connections: bool,
     /// The nodes that still carry connections from before earlier moves, with their number.
@@ -2369,6 +2376,15 @@ pub struct Plan {
     /// Whether media goes through the address, so that calls pause even if their connections are kept.
     #[prost(bool, tag = "14")]
     pub moves_media: bool,
+    /// Running responses and uploads at the owner, such as event streams and downloads. They fare like the tunnels.
+    #[prost(uint32, tag = "15")]
+    pub streams: u32,
+    /// Tunnels that would reconnect although connections are kept, because their forwarded media cannot follow.
+    #[prost(uint32, tag = "16")]
+    pub stranded_tunnels: u32,
+    /// The nodes at which kept connections have failed. The move would try again, but `keeps_connections` is false.
+    #[prost(string, repeated, tag = "17")]
+    pub failed_relays: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlannedStep {

@@ -42,7 +42,8 @@ pub trait ClientConnections: Send + Sync {
     /// Closes all kept connections, and waits until their clients have been told.
     fn close_kept(&self) -> BoxFuture<'_, ()>;
     /// Makes the routed addresses stop accepting, within [`ADMISSION_DELAY`](twinsite_floating_ip::ADMISSION_DELAY).
-    fn stop_accepting_routed(&self);
+    /// With `has_successor`, new clients wait instead of being refused.
+    fn stop_accepting_routed(&self, has_successor: bool);
     /// Stops accepting at this node's own addresses. Their connections are kept, or else closed within `grace`.
     fn end(&self, keeps: bool, grace: Duration) -> BoxFuture<'_, ()>;
 }

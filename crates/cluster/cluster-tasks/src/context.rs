@@ -47,6 +47,8 @@ pub struct NodeContext<M: NodeRuntime, P: PeerRpc> {
     pub(crate) announce_again: Arc<Notify>,
     /// The token of the last announcement.
     pub(crate) announced_token: Arc<Mutex<Token>>,
+    /// Whether the node stops for a reload.
+    pub(crate) is_reloading: Arc<AtomicBool>,
     is_draining: AtomicBool,
 }
 
@@ -83,6 +85,7 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
             routes: Routes::default(),
             announce_again: Arc::default(),
             announced_token: Arc::default(),
+            is_reloading: Arc::default(),
             is_draining: AtomicBool::new(false),
         })
     }

@@ -60,8 +60,9 @@ pub use redis::{
     RedisRouteUpdate, renew_from_peers,
 };
 pub use relay::{
-    ClientSockets, FlowChange, ForwarderStatus, HandoverError, KeptSocket, Relay, RelayChannel, RelayDialer,
-    RelayKernel, RelayMessage, TcpHeader, can_keep, model_packet,
+    CallClients, CallTunnel, ClientSockets, FlowChange, ForwarderStatus, HandoverError, KeptSocket, Relay,
+    RelayChannel, RelayDialer, RelayEnd, RelayKernel, RelayMessage, TcpHeader, can_keep, model_packet,
+    relay_timeout,
 };
 pub use runtime::{NodeRuntime, set_urgent_runtime, urgent_runtime};
 pub use supervise::{Supervisor, TaskFailure, TaskStatus, record_success};

@@ -8,11 +8,14 @@
 //! ```
 //!
 //! A carrier links to every possible owner, itself included. A later move or failover therefore needs no further step.
-//! If a link is silent for a lease, the carrier aborts the sockets, and the owner resets the clients.
+//! The carrier replaces a link that closes or falls silent. If no link works for a lease, or the packets do not arrive
+//! beyond it, the carrier aborts the sockets, and the owner resets the clients.
 //! After a renewal of either certificate, a new link replaces the old one, which a withdrawal would close.
 
 mod addresses;
+mod calls;
 mod carrier;
+mod delivery;
 mod forwarder;
 mod grants;
 mod handover;
@@ -23,7 +26,9 @@ mod packet;
 mod tests;
 
 pub use addresses::can_keep;
+pub use calls::{CallClients, CallTunnel};
 pub use carrier::KeptSocket;
+pub use delivery::RelayEnd;
 pub use forwarder::RelayKernel;
 pub use handover::{ClientSockets, HandoverError};
 pub use link::{FlowChange, ForwarderStatus, RelayChannel, RelayMessage};
@@ -45,7 +50,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use twinsite_floating_ip::{Flow, IceCheck};
-use twinsite_model::{BootTime, ClusterSpec, Incarnation, NodeId, State};
+use twinsite_model::{BootTime, ClusterSpec, Incarnation, NodeId, State, Timing};
 
 const TICK: Duration = Duration::from_millis(50);
 /// The tick while calls wait for this host to get their address.
@@ -56,6 +61,15 @@ const CLEAN_INTERVAL: Duration = Duration::from_millis(500);
 const REDIAL_PAUSE: Duration = Duration::from_millis(100);
 /// Lower limit of the timeout of links. The relay has no real-time priority, unlike the lease.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// Time for a new link after a cut.
+const RELINK_TIME: Duration = Duration::from_millis(500);
+/// Age up to which a check shows a call. The new route of a routed address may be observed late.
+const CALL_TIME: Duration = Duration::from_secs(30);
+
+/// Returns the time without a working link after which kept connections end.
+pub fn relay_timeout(timing: &Timing) -> Duration {
+    timing.lease.max(TIMEOUT_MIN) + RELINK_TIME
+}
 
 /// Opens channels to the forwarders of other processes.
 pub trait RelayDialer: Send + Sync {
@@ -79,6 +93,8 @@ struct Inner {
     dialling: Mutex<BTreeSet<Peer>>,
     /// The peers to which a link has failed since the last handover began.
     refusals: Mutex<BTreeSet<Peer>>,
+    /// The roles in which this host has lost packets, until it has passed some again.
+    faults: Mutex<BTreeSet<RelayEnd>>,
     links_changed: watch::Sender<()>,
     /// Wakes an idle relay, which has no timer.
     busy: Notify,
@@ -98,12 +114,13 @@ impl Relay {
             handovers: Mutex::default(),
             dialling: Mutex::default(),
             refusals: Mutex::default(),
+            faults: Mutex::default(),
             links_changed: watch::Sender::default(),
             busy: Notify::new(),
         }))
     }
 
-    /// Follows the agreed state. It begins the handover of a planned move from this incarnation.
+    /// Follows the agreed state. It begins the handover of a planned move from this node.
     pub fn follow<M: NodeRuntime>(
         &self,
         state: &State,
@@ -112,7 +129,7 @@ impl Relay {
         handles: &FloatingIpHandles,
     ) {
         if let Some(spec) = &state.spec {
-            *self.0.timeout.lock() = spec.timing().lease.max(TIMEOUT_MIN);
+            *self.0.timeout.lock() = relay_timeout(&spec.timing());
         }
         self.0.roles.follow(self.0.me, state, arrivals, handles);
         self.follow_moves::<M>(state, incarnation, arrivals);
@@ -150,6 +167,25 @@ impl Relay {
         self.0.forwarder.lock().has_links()
     }
 
+    /// Returns the likely cause and the remedy, if the packets of kept connections did not pass this host.
+    pub fn fault(&self) -> Option<&'static str> {
+        Some(match self.0.faults.lock().first()? {
+            RelayEnd::Carrier => {
+                "kept connections got no packets through its device twrelay*, and were reset; let its firewall accept established connections there"
+            }
+            RelayEnd::Owner => {
+                "kept connections got no packets through it, and were reset; a firewall or NAT there or at the provider probably drops connections that began at another host"
+            }
+        })
+    }
+
+    /// Returns the checks of the calls that this host forwards, or has learnt of in a handover.
+    pub fn ice_checks(&self, now: BootTime) -> Vec<IceCheck> {
+        let forwarder = self.0.forwarder.lock();
+        let all = [&forwarder.own_checks, &forwarder.inherited_checks];
+        all.into_iter().flat_map(|checks| checks.newer_than(now - CALL_TIME)).cloned().collect()
+    }
+
     /// Whether a carrier has listed this connection.
     pub fn diverts(&self, flow: Flow) -> bool {
         self.0.forwarder.lock().diverts(flow)
@@ -177,8 +213,10 @@ impl Relay {
             if now.since(cleaned_at) >= CLEAN_INTERVAL {
                 cleaned_at = now;
                 self.0.carrier.lock().expire(now, self.timeout());
+                self.0.carrier.lock().abort_stalled();
                 self.0.forwarder.lock().repair();
             }
+            self.0.carrier.lock().watch(now, self.timeout());
             self.0.forwarder.lock().tick(now);
             let peers = self.peers();
             for peer in &peers {
@@ -215,12 +253,27 @@ impl Relay {
             if !message.ice_checks.is_empty() {
                 self.0.busy.notify_one();
             }
+            for (end, delivers) in &message.delivers {
+                self.record_delivery(*end, *delivers, carrier);
+            }
             let received = self.0.forwarder.lock().receive(id, message, M::boot_now());
             received.inspect_err(|error| tracing::warn!(%error, "connections cannot be relayed")).is_ok()
         };
-        channel.run::<M>(&outbox, self.timeout(), receive).await;
-        self.0.forwarder.lock().disconnect(id, M::boot_now());
+        let until = channel.run::<M>(&outbox, self.timeout(), receive).await;
+        self.0.forwarder.lock().disconnect(id, until);
         self.0.busy.notify_one();
+    }
+
+    /// Takes a carrier's finding, if it is about this host.
+    fn record_delivery(&self, end: RelayEnd, delivers: bool, carrier: NodeId) {
+        let (mut faults, is_own) = (self.0.faults.lock(), carrier == self.0.me);
+        match (end, delivers) {
+            (RelayEnd::Carrier, _) if !is_own => false,
+            // A firewall knows the connections that began here, so they prove nothing about those of other hosts.
+            (RelayEnd::Owner, true) if is_own => false,
+            (_, true) => faults.remove(&end),
+            (_, false) => faults.insert(end),
+        };
     }
 
     /// Returns the forwarders that the carrier needs.

@@ -508,7 +508,9 @@ impl Controller {
             return EvaluationScope::Nothing;
         }
         match release.by {
-            ReleaseSource::Holder => EvaluationScope::Addresses(BTreeSet::from([release.ip.clone()])),
+            ReleaseSource::Holder | ReleaseSource::ReloadingHolder => {
+                EvaluationScope::Addresses(BTreeSet::from([release.ip.clone()]))
+            }
             ReleaseSource::Guardian => {
                 leader_term.record_exit(release.node, release.incarnation);
                 EvaluationScope::Everything

@@ -234,7 +234,8 @@ impl EvaluationPass<'_> {
     /// Proposes the verdicts that differ from the committed ones. A new leader first waits for all reports.
     fn verdicts(&mut self) {
         let Some(view) = self.view() else { return };
-        let observers = view.voting_observers();
+        let receivers = view.spec.floating_ips.iter().filter_map(|ip| provider_calls::receiver(&view, ip));
+        let observers = view.voting_observers(receivers);
         let serving = self.spec.nodes.iter().filter(|node| node.kind.serves()).count();
         if !view.settled() && observers.all.len() < serving {
             let settled = view.settled_at();

@@ -21,8 +21,8 @@ use servers::{COUNTS_WITHIN, follows_closely, is_at_owner, server, servers};
 use std::time::Duration;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
-    Command, DisabledRule, DisabledRules, Format, NodeId, Reason, RedisCommand, RedisLoss, RedisMode,
-    RedisPrimary, RedisSwitch, Token,
+    Command, DisabledRule, DisabledRules, Format, NodeId, RedisCommand, RedisLoss, RedisMode, RedisPrimary,
+    RedisSwitch, Token,
 };
 
 /// Timeout for two servers to swap roles gracefully, after which the old primary continues. Together with the
@@ -216,7 +216,7 @@ fn follower(view: &View<'_>, primary: &RedisPrimary) -> Option<NodeId> {
     let is_moving = view.operation(&ip.name).is_some();
     let owner = view.owner(&ip.name).filter(|owner| owner.since > primary.since)?;
     // An operator may be about to shut the former site down.
-    let is_manual = view.state.move_to(&ip.name, owner).is_some_and(|made| made.reason == Reason::Operator);
+    let is_manual = view.state.move_to(&ip.name, owner).is_some_and(|made| made.reason.is_manual());
     let is_stable = is_manual || view.wall().since(owner.since) >= FOLLOW_DELAY;
     if !is_stable || is_moving || is_at_owner(view, primary.node) {
         return None;

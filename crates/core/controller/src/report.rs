@@ -279,6 +279,10 @@ pub struct LoadView {
     pub rooms: u32,
     /// Open tunnels: `WebSocket` connections.
     pub tunnels: u32,
+    /// Running requests at floating IPs, such as event streams and downloads.
+    pub streams: u32,
+    /// The tunnels whose forwarded media would not follow a move.
+    pub stranded_tunnels: u32,
     /// Connections that this host carries from before a move or a reload.
     pub carried: u32,
     /// Whether the node can keep its connections through a planned move, and relay those of others.

@@ -1436,6 +1436,8 @@ pub enum LogReason {
     Reconfigured = 11,
     /// Since format 9. Observers of other sites do not reach the address at its owner.
     Unreachable = 12,
+    /// Since format 17. An operator requested the move, and that it keeps no connection.
+    OperatorClose = 13,
 }
 impl LogReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1457,6 +1459,7 @@ impl LogReason {
             Self::OwnerStopped => "LOG_REASON_OWNER_STOPPED",
             Self::Reconfigured => "LOG_REASON_RECONFIGURED",
             Self::Unreachable => "LOG_REASON_UNREACHABLE",
+            Self::OperatorClose => "LOG_REASON_OPERATOR_CLOSE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1475,6 +1478,7 @@ impl LogReason {
             "LOG_REASON_OWNER_STOPPED" => Some(Self::OwnerStopped),
             "LOG_REASON_RECONFIGURED" => Some(Self::Reconfigured),
             "LOG_REASON_UNREACHABLE" => Some(Self::Unreachable),
+            "LOG_REASON_OPERATOR_CLOSE" => Some(Self::OperatorClose),
             _ => None,
         }
     }

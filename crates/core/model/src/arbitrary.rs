@@ -97,6 +97,7 @@ fn reason() -> impl Strategy<Value = Reason> {
         Reason::OwnerStopped,
         Reason::Reconfigured,
         Reason::Unreachable,
+        Reason::OperatorClose,
     ])
 }
 

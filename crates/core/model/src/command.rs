@@ -325,6 +325,7 @@ impl Command {
             Self::Redis(_) => Format::REDIS,
             Self::CorrectClock { .. } | Self::Acme(AcmeCommand::SetAuthorityError { .. }) => Format::FOUNDING,
             Self::Acme(_) | Self::SetUpstreamAddresses { .. } => Format::WEB,
+            Self::BeginOperation { reason: Reason::OperatorClose, .. } => Format::EXCLUSIONS,
             Self::BeginOperation { detection, .. } if !detection.is_zero() => Format::RECORDS,
             Self::BeginOperation { reason, .. } if reason.is_of_format_9() => Format::AVAILABILITY,
             Self::WithdrawCertificate { .. } => Format::AVAILABILITY,

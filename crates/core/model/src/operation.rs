@@ -78,12 +78,19 @@ pub enum Reason {
     Reconfigured,
     /// Observers of other sites do not reach the address at its owner.
     Unreachable,
+    /// An operator requested the move, and that it keeps no connection.
+    OperatorClose,
 }
 
 impl Reason {
     /// Returns the name used in output and logs.
     pub const fn as_str(self) -> &'static str {
         self.into_str()
+    }
+
+    /// Whether an operator requested the move.
+    pub const fn is_manual(self) -> bool {
+        matches!(self, Self::Operator | Self::OperatorClose)
     }
 
     /// Whether the owner is alive, holds the address and is reachable. Such a move is precautionary, so an

@@ -91,10 +91,11 @@ pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
         CliCommand::Rto(arguments) => at_cluster(&arguments.client, inspect::rto::run(&arguments)),
         CliCommand::Explain(arguments) => at_cluster(&arguments.client, inspect::explain::run(&arguments)),
         CliCommand::Switchover(arguments) => {
-            at_cluster(&arguments.client, operate::moves::run(MoveKind::Switchover, &arguments))
+            let (common, closes) = (&arguments.common, arguments.close);
+            at_cluster(&common.client, operate::moves::run(MoveKind::Switchover, common, closes))
         }
         CliCommand::Failover(arguments) => {
-            at_cluster(&arguments.client, operate::moves::run(MoveKind::Failover, &arguments))
+            at_cluster(&arguments.client, operate::moves::run(MoveKind::Failover, &arguments, false))
         }
         CliCommand::Abort(arguments) => at_cluster(&arguments.client, operate::moves::abort(&arguments)),
         CliCommand::Breaker(command) => at_cluster(command.client(), operate::automation::breaker(&command)),

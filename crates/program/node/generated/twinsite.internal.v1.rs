@@ -82,6 +82,12 @@ pub struct ReportRequest {
     /// Whether the node keeps and relays connections.
     #[prost(bool, tag = "50")]
     pub relays: bool,
+    /// Running requests at floating IPs.
+    #[prost(uint32, tag = "51")]
+    pub streams: u32,
+    /// Tunnels whose forwarded media would not follow a move.
+    #[prost(uint32, tag = "52")]
+    pub stranded_tunnels: u32,
 }
 /// Recent requests of all nodes to providers. Copies merge by keeping the larger value of each entry.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -429,6 +435,9 @@ pub struct ReleaseRequest {
     /// Further releases of the same node, incarnation and source.
     #[prost(message, repeated, tag = "6")]
     pub more: ::prost::alloc::vec::Vec<ReleasedToken>,
+    /// Whether a successor follows. `by_guardian` is set too, so that an older leader also waits for it.
+    #[prost(bool, tag = "7")]
+    pub reloads: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReleasedToken {
@@ -859,6 +868,14 @@ pub struct RelayFrame {
     /// From an owner during a handover, oldest first.
     #[prost(message, repeated, tag = "5")]
     pub ice_checks: ::prost::alloc::vec::Vec<RelayIceCheck>,
+    /// The bytes of all packets that the sender has received on this connection. Versions before 0.17.0 omit it.
+    #[prost(uint64, optional, tag = "6")]
+    pub received_bytes: ::core::option::Option<u64>,
+    /// From the carrier, when it has found out: whether packets pass its own host, and that of the other node.
+    #[prost(bool, optional, tag = "7")]
+    pub carrier_delivers: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "8")]
+    pub owner_delivers: ::core::option::Option<bool>,
 }
 /// The newest STUN binding request of a forwarded call.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -112,6 +112,7 @@ impl DrillApi {
             to: Some(To::Site(to.to_string())),
             overrides: Vec::new(),
             plan_only: false,
+            close: false,
         };
         self.client.move_ip(kind, wanted).await.map(drop).map_err(refused)
     }
@@ -224,6 +225,7 @@ impl LiveCluster for DrillApi {
                 to: Some(To::Site(to.to_string())),
                 overrides: Vec::new(),
                 plan_only: true,
+                close: false,
             };
             let plan = self.client.move_ip(MoveKind::Switchover, wanted).await.map_err(refused)?.plan;
             let plan = plan.ok_or_else(|| permanent_error("the response contains no plan".to_owned()))?;

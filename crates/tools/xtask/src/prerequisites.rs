@@ -51,6 +51,7 @@ pub fn for_tests() -> Result<(), TaskError> {
         ("h2load", "nghttp2-client"),
         ("go", "golang-go"),
         ("chromium", "chromium"),
+        ("firefox-esr", "firefox-esr"),
         // Without a font, the browser draws no text.
         ("/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf", "fonts-dejavu-core"),
     ]);

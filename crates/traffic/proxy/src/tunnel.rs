@@ -86,6 +86,7 @@ impl EndReason {
             Self::UpstreamLost => "upstream_lost",
             Self::Left(CloseReason::RoomMoved) => "room_moved",
             Self::Left(CloseReason::AnnouncedChanged) => "announced_changed",
+            Self::Left(CloseReason::MediaStranded) => "media_stranded",
         }
     }
 }
@@ -133,7 +134,9 @@ impl Tunnel {
             _as_open: context.group.count(CounterKind::Tunnel),
             _as_served: outcome_key.map(|key| core.outcomes.open_tunnel(key.client)),
             opened: upstream.load.open(true),
-            live: room.map(|room| core.live.register(room, &upstream.name)),
+            live: room.map(|room| {
+                core.live.register(room, &upstream.name, Some(context.client.ip().to_canonical()))
+            }),
         }
     }
 

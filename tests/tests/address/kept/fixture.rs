@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use twinsite_lab::layout::{HTTP_PORT, HTTPS_PORT};
 use twinsite_model::ClusterSpec;
-use twinsite_model::spec::{AnnounceMode, ProviderKind, ServerName, from_toml};
+use twinsite_model::spec::{ProviderKind, ServerName, from_toml};
 use twinsite_tests::{CommandOutput, PersistentLab, in_namespace, owner, retry, run, run_command};
 
 pub(super) const SOON: Duration = Duration::from_secs(60);
@@ -49,17 +49,13 @@ impl Fixture {
     pub(super) fn start(is_ipv6: bool, is_routed: bool) -> Self {
         let files = getrlimit(Resource::Nofile);
         setrlimit(Resource::Nofile, rustix::process::Rlimit { current: files.maximum, ..files }).unwrap();
-        let options = ["--https", "--instances-per-site", "1", "--ipv6"];
-        let lab = PersistentLab::up("kept", &options[..3 + usize::from(is_ipv6)], &[("RUST_LOG", "info")]);
+        let options = ["--https", "--instances-per-site", "1", "--announce", "site", "--ipv6"];
+        let lab = PersistentLab::up("kept", &options[..5 + usize::from(is_ipv6)], &[("RUST_LOG", "info")]);
         for (from, to) in [("gra", "sbg"), ("sbg", "gra")] {
             lab.done("link", &[from, to, "--delay", "5ms"]);
         }
         let (mut spec, records) =
             (from_toml(&lab.ask(&["spec", "show"]).assert_success().out).unwrap(), Records::default());
-        spec.sites
-            .iter_mut()
-            .filter(|site| !site.witness)
-            .for_each(|site| site.announce = AnnounceMode::Site);
         let upstreams = spec.upstreams.iter_mut().map(|upstream| {
             let address = SocketAddr::new(address_of(&lab, upstream.name.as_str(), "eth1"), UPSTREAM_PORT);
             upstream.address = address.to_string();
@@ -123,6 +119,19 @@ impl Fixture {
         let file = self.lab.directory().join("firewall.nft");
         std::fs::write(&file, rules).unwrap();
         self.lab.run_on(host, &format!("nft -f {}", file.display()));
+    }
+
+    /// Runs commands of `nft` on a host, after it has added the table `inet test`.
+    pub(super) fn nft(&self, host: &str, commands: &str) {
+        let file = self.lab.directory().join("commands.nft");
+        std::fs::write(&file, format!("add table inet test\n{commands}\n")).unwrap();
+        self.lab.run_on(host, &format!("nft -f {}", file.display()));
+    }
+
+    /// Adds a rule in a chain of its own. `hook` has the chain's type, hook and priority.
+    pub(super) fn add_rule(&self, host: &str, hook: &str, rule: &str) {
+        let chain = format!("inet test chain{}", fastrand::u32(..));
+        self.nft(host, &format!("add chain {chain} {{ type {hook}; }}\nadd rule {chain} {rule}"));
     }
 
     pub(super) fn switch_to(&self, node: &str) {

@@ -27,6 +27,10 @@ const UDP: u8 = 17;
 /// The type of a binding request, and the magic cookie (RFC 8489 section 5).
 const BINDING_REQUEST: [u8; 2] = [0, 1];
 const COOKIE: [u8; 4] = [0x21, 0x12, 0xa4, 0x42];
+const HEADER_BYTES: usize = 20;
+/// Types of attributes (RFC 8489 section 18.3, RFC 8445 section 16.1).
+const USERNAME: u16 = 0x0006;
+const USE_CANDIDATE: u16 = 0x0025;
 
 /// A STUN binding request from a client to a floating IP.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,11 +58,35 @@ impl IceCheck {
 
     /// Whether this is one whole binding request within the size limit, between addresses of one family.
     pub fn is_valid(&self) -> bool {
-        let Some((header, attributes)) = self.request.split_first_chunk::<20>() else { return false };
+        let Some((header, attributes)) = self.request.split_first_chunk::<HEADER_BYTES>() else {
+            return false;
+        };
         let length = usize::from(u16::from_be_bytes([header[2], header[3]]));
         (header[..2] == BINDING_REQUEST && header[4..8] == COOKIE && length == attributes.len())
             && self.request.len() <= REQUEST_BYTES_MAX
             && self.flow.address.is_ipv4() == self.flow.tuple.client.is_ipv4()
+    }
+
+    /// Whether the check makes the instance send its media to the check's source. Chromium's checks do, and Firefox's do not.
+    pub fn nominates(&self) -> bool {
+        self.attribute(USE_CANDIDATE).is_some()
+    }
+
+    /// Returns the name that the checks of one transport share, whichever of the client's addresses they come from.
+    pub fn username(&self) -> &[u8] {
+        self.attribute(USERNAME).unwrap_or_default()
+    }
+
+    fn attribute(&self, wanted: u16) -> Option<&[u8]> {
+        let mut rest = self.request.get(HEADER_BYTES..)?;
+        loop {
+            let (header, after) = rest.split_first_chunk::<4>()?;
+            let length = usize::from(u16::from_be_bytes([header[2], header[3]]));
+            if header[..2] == wanted.to_be_bytes() {
+                return after.get(..length);
+            }
+            rest = after.get(length.next_multiple_of(4)..)?;
+        }
     }
 
     /// Sends the check through this host's forwarding rules, with the client's address. The client ignores the response.
@@ -112,6 +140,20 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
+        #[test]
+        fn attributes_are_found_after_padding_and_never_inside_a_value(name in vec(any::<u8>(), 0..40), end in 0..80_usize) {
+            let ends = ([192, 0, 2, 1], 1).into();
+            let mut request = [&[0; HEADER_BYTES][..], &[0, 6, 0, name.len() as u8], &name].concat();
+            request.resize(request.len().next_multiple_of(4), 0);
+            request.extend([0x80, 0x29, 0, 4, 0, 0x25, 0, 0]);
+            let mut check = IceCheck { flow: Flow::new(ends, ends), request };
+            prop_assert_eq!((check.username(), check.nominates()), (&name[..], false));
+            check.request.extend([0, 0x25, 0, 0]);
+            prop_assert!(check.nominates());
+            check.request.truncate(end.min(check.request.len() - 1));
+            prop_assert!(!check.nominates());
+        }
+
         #[test]
         fn only_a_complete_and_small_datagram_is_a_check(is_ipv6: bool, mut packet in vec(any::<u8>(), 10..400)) {
             drop(IceCheck::parse(&packet));

@@ -9,15 +9,23 @@
 //! The owner sends the replies through a raw socket. They pass its fence like all other packets from the address.
 
 mod diversion;
+mod handshake_hold;
 mod routes;
+mod table;
 
+pub use handshake_hold::HandshakeHold;
+
+use super::connection_tracking::ConnectionTracker;
 use super::fence::rules::RELAY_PREFIX;
 use super::kernel::socket::is_errno;
 use super::neighbours::tickle;
 use crate::connection::Flow;
 use diversion::Diversion;
+use nix::sys::socket::{setsockopt, sockopt::TcpRepair};
 use parking_lot::Mutex;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
+use rustix::net::SendFlags;
 use socket2::{SockAddr, SockRef, Socket};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -42,6 +50,7 @@ pub struct RelayDevice {
     families: Mutex<BTreeMap<bool, Diversion>>,
     /// Never closed, because a close waits for the kernel.
     raw_sockets: Mutex<BTreeMap<IpAddr, Socket>>,
+    tracker: Mutex<ConnectionTracker>,
 }
 
 impl RelayDevice {
@@ -57,7 +66,13 @@ impl RelayDevice {
         })?;
         let tun = queues.into_iter().next().ok_or_else(|| io::Error::other("the TUN device has no queue"))?;
         let index = tun.index().map_err(io::Error::other)?;
-        Ok(Self { tun, index, families: Mutex::default(), raw_sockets: Mutex::default() })
+        Ok(Self {
+            tun,
+            index,
+            families: Mutex::default(),
+            raw_sockets: Mutex::default(),
+            tracker: Mutex::default(),
+        })
     }
 
     /// Adds what the family of this address needs. A repeated call restores routing rules that another program has removed.
@@ -83,7 +98,7 @@ impl RelayDevice {
     pub fn release(&self) {
         let mut families = self.families.lock();
         for (is_ipv6, diversion) in std::mem::take(&mut *families) {
-            diversion.remove();
+            drop(diversion);
             routes::remove(self.tun.name(), is_ipv6);
         }
     }
@@ -129,8 +144,21 @@ impl RelayDevice {
                 new.insert(socket)
             }
         };
+        self.tracker.lock().track(flow);
         drop(socket.send_to(packet, &SockAddr::from(SocketAddr::new(flow.tuple.client, 0))));
     }
+}
+
+/// Makes the kernel send a window probe now, which the client's kernel must acknowledge. Returns false if it sends none,
+/// as on a half-closed connection. No other thread may use the socket meanwhile.
+pub fn probe_client(socket: BorrowedFd<'_>) -> bool {
+    let is_established = poll(&mut [PollFd::new(&socket, PollFlags::RDHUP)], Some(&Timespec::default()))
+        == Ok(0)
+        && rustix::net::send(socket, &[], SendFlags::NOSIGNAL | SendFlags::DONTWAIT).is_ok();
+    // Leaving the repair mode sends the probe. It also clears the option that lets the next listener bind the port.
+    is_established
+        && [1, 0].iter().all(|is_on| setsockopt(&socket, TcpRepair, is_on).is_ok())
+        && SockRef::from(&socket).set_reuse_address(true).is_ok()
 }
 
 /// Returns why this host cannot relay, with the remedy. Read-only.

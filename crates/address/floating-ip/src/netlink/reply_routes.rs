@@ -167,8 +167,11 @@ pub(super) fn route(kind: u16, header: RouteHeader, table: u32, destination: Sel
 
 fn rule(kind: u16, source: IpAddr, table: u32) -> RawMessage {
     let (src_len, action) = (host_prefix(source), RuleAction::ToTable);
-    RawMessage::new(kind, &RuleHeader { family: family(source), src_len, action, ..RuleHeader::default() })
-        .with_address(FRA_SRC, source)
-        .with_number(FRA_PRIORITY, RULE_PRIORITY)
-        .with_number(FRA_TABLE, table)
+    RawMessage::own_rule(
+        kind,
+        &RuleHeader { family: family(source), src_len, action, ..RuleHeader::default() },
+    )
+    .with_address(FRA_SRC, source)
+    .with_number(FRA_PRIORITY, RULE_PRIORITY)
+    .with_number(FRA_TABLE, table)
 }

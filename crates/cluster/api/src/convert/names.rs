@@ -42,6 +42,7 @@ mirror! {
         OwnerRestarted = OwnerRestarted, SiteUnhealthy = SiteUnhealthy, OwnerIneligible = OwnerIneligible,
         Operator = Operator, Preference = Preference, Recovery = Recovery,
         OwnerStopped = OwnerStopped, Reconfigured = Reconfigured, Unreachable = Unreachable,
+        OperatorClose = OperatorClose,
     }
 }
 mirror! {

@@ -45,6 +45,7 @@ impl Service {
                 Some(To::Node(node)) => MoveTarget::Node(self.node_id(&parsed("move.node", &node)?).await?),
             },
             overrides: wanted.overrides.iter().map(|name| rule(name)).collect::<Result<_, _>>()?,
+            closes: wanted.close,
         };
         Ok(self.0.backend.move_ip(caller, mutation, request, wanted.plan_only).await?)
     }

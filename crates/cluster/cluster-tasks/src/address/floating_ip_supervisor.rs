@@ -181,7 +181,9 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
         });
         let agent = self.appointed.entry(ip.name.clone()).or_insert_with(|| {
             let assigned_driver = watch::Sender::new(held.clone());
-            let identity = LeaseIdentity { ip: ip.name.clone(), node: *me, incarnation: *incarnation };
+            let is_reloading = Arc::clone(&node_context.is_reloading);
+            let identity =
+                LeaseIdentity { ip: ip.name.clone(), node: *me, incarnation: *incarnation, is_reloading };
             let (raft, controller_task, peers) = (raft.clone(), controller_task.clone(), peers.clone());
             let agent = LeaseTask::new(
                 identity,

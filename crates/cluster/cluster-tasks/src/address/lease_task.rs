@@ -8,12 +8,14 @@ use crate::runtime::NodeRuntime;
 use crate::supervise::record_success;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::Consensus;
 use twinsite_controller::{
-    LeaseClient, LeaseClientAction, LeaseClientInput, LeaseStopReason, Release, Renewal, RenewalAnswer,
-    RenewalRefusal,
+    LeaseClient, LeaseClientAction, LeaseClientInput, LeaseStopReason, Release, ReleaseSource, Renewal,
+    RenewalAnswer, RenewalRefusal,
 };
 use twinsite_model::{BootTime, FloatingIpName, Incarnation, NodeId, Timing, Token};
 
@@ -22,6 +24,10 @@ mod tests;
 
 /// Capacity of the lease client's input queue.
 const INPUTS_MAX: usize = 256;
+/// The longest wait of a stopping node for the next owner. It fits into the time for the whole shutdown.
+const REASSIGNMENT_MAX: Duration = Duration::from_secs(10);
+/// The same wait in a reload, once the leader knows the release. Perhaps only the successor can take the address.
+const RELOAD_REASSIGNMENT: Duration = Duration::from_millis(300);
 
 /// Driver that holds an address, using the provider, the guardian and the proxy.
 pub trait FloatingIpDriver: Send + Sync + 'static {
@@ -44,6 +50,8 @@ pub(crate) struct LeaseIdentity {
     pub(crate) node: NodeId,
     /// This node's incarnation.
     pub(crate) incarnation: Incarnation,
+    /// Whether a successor follows this incarnation.
+    pub(crate) is_reloading: Arc<AtomicBool>,
 }
 
 /// Runs the lease client of one address until the node stops and the address is released. There is one task
@@ -60,6 +68,8 @@ pub(crate) struct LeaseTask<M: NodeRuntime, P: PeerRpc> {
     /// Watches the tokens that the current driver could not hold.
     failed: Option<watch::Receiver<Option<Token>>>,
     timing: Timing,
+    /// Whether a reload has waited long enough after the leader learnt of its release.
+    is_reload_settled: Arc<AtomicBool>,
 }
 
 impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
@@ -81,12 +91,13 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
             ip_driver: None,
             failed: None,
             timing,
+            is_reload_settled: Arc::default(),
         }
     }
 
     /// Runs until `stop`, then releases the address gracefully.
     pub(crate) async fn run(mut self, mut watch: OwnerWatch, stop: CancellationToken) {
-        let LeaseIdentity { ip, node, incarnation } = self.identity.clone();
+        let LeaseIdentity { ip, node, incarnation, .. } = self.identity.clone();
         let mut holder = LeaseClient::new(ip, node, incarnation, self.timing);
         let (results, mut inputs) = mpsc::channel(INPUTS_MAX);
         self.switch_driver();
@@ -164,7 +175,8 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         let owns = state.owner(&self.identity.ip).is_some_and(|owner| {
             owner.node == self.identity.node && owner.incarnation == self.identity.incarnation
         });
-        !owns || M::boot_now().since(shutdown_at) >= 2 * self.timing.lease
+        let is_late = M::boot_now().since(shutdown_at) >= REASSIGNMENT_MAX.min(2 * self.timing.lease);
+        !owns || is_late || self.is_reload_settled.load(Ordering::Relaxed)
     }
 
     fn follow_timing(&mut self, holder: &mut LeaseClient) {
@@ -207,7 +219,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                         drop(results.send(LeaseClientInput::Stopped { token, number }).await);
                     }));
                 }
-                LeaseClientAction::SendReleased(release) => self.release(release),
+                LeaseClientAction::SendReleased(release) => self.release(release, results.clone()),
             }
         }
         stop
@@ -250,18 +262,31 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
     }
 
     /// Sends a release to the leader. The lease client repeats it until the state shows another owner.
-    fn release(&self, release: Release) {
+    fn release(&self, mut release: Release, results: mpsc::Sender<LeaseClientInput>) {
         let (controller_task, peers) = (self.controller_task.clone(), self.peers.clone());
         let (me, leader, timeout) = (self.identity.node, self.leader(), self.timing.lease);
+        let (is_reloading, state) = (self.identity.is_reloading.load(Ordering::Relaxed), self.raft.state());
+        let ip = state.spec.as_ref().and_then(|spec| spec.floating_ip(&release.ip));
+        let stays_here = is_reloading && ip.is_some_and(|ip| ip.provider.is_routed());
+        if stays_here {
+            release.by = ReleaseSource::ReloadingHolder;
+        }
+        let is_settled = Arc::clone(&self.is_reload_settled);
         drop(M::spawn(async move {
-            match leader {
-                Some(leader) if leader == me => drop(controller_task.released(release).await),
+            let is_known = match leader {
+                Some(leader) if leader == me => controller_task.released(release).await.is_ok(),
                 Some(leader) => {
-                    if let Err(error) = peers.release(leader, &release, timeout).await {
-                        tracing::debug!(%error, "release notice failed");
-                    }
+                    let noted = peers.release(leader, &release, timeout).await;
+                    noted
+                        .inspect_err(|error| tracing::debug!(%error, "release notice failed"))
+                        .is_ok_and(|it| it.leads)
                 }
-                None => {}
+                None => false,
+            };
+            if is_reloading && is_known {
+                M::sleep(if stays_here { Duration::ZERO } else { RELOAD_REASSIGNMENT }).await;
+                is_settled.store(true, Ordering::Relaxed);
+                drop(results.send(LeaseClientInput::Tick).await);
             }
         }));
     }

@@ -6,6 +6,7 @@ use crate::leader::transfer_leadership::{transfer_leadership, wait_for_redis_han
 use crate::peer::peers::PeerRpc;
 use crate::runtime::NodeRuntime;
 use futures_util::future::{join, join_all};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use twinsite_controller::LeaseStopReason;
 use twinsite_floating_ip::ADMISSION_DELAY;
@@ -38,6 +39,7 @@ pub async fn shut_down<M: NodeRuntime, P: PeerRpc>(
     tracing::info!(?cause, "ending");
     context.set_draining(true);
     let keeps = cause == ShutdownCause::Reload;
+    context.is_reloading.store(keeps, Ordering::Relaxed);
     if let Some(traffic) = traffic.filter(|_| !keeps) {
         traffic.connections.drain_own_addresses();
     }
@@ -78,7 +80,7 @@ impl ClientTraffic {
 
     /// Keeps or closes what no lease covers. Traffic that a provider routes here still arrives, and was served until now.
     async fn end<M: NodeRuntime>(&self, keeps: bool) {
-        self.connections.stop_accepting_routed();
+        self.connections.stop_accepting_routed(keeps);
         if keeps && !self.connections.served().is_empty() {
             M::sleep(ADMISSION_DELAY).await;
         }

@@ -62,6 +62,8 @@ pub struct HostFacts {
 pub struct ProxyFacts {
     pub rooms: BTreeSet<RoomKey>,
     pub tunnels: u32,
+    pub streams: u32,
+    pub stranded_tunnels: u32,
     pub carried: u32,
     pub relays: bool,
     pub is_full: bool,
@@ -133,6 +135,8 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
             load: LoadView {
                 rooms: u32::try_from(proxy.rooms.len()).unwrap_or(u32::MAX),
                 tunnels: proxy.tunnels,
+                streams: proxy.streams,
+                stranded_tunnels: proxy.stranded_tunnels,
                 carried: proxy.carried,
                 relays: proxy.relays,
                 is_full: proxy.is_full,

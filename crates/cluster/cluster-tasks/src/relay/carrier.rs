@@ -1,7 +1,10 @@
 //! The carrier has the sockets of kept connections. It lists them at every possible owner, and sends their replies
 //! through the one that serves the address.
 
+mod watch;
+
 use super::addresses::AddressRoles;
+use super::delivery::{FlowDelivery, PathDelivery, RelayEnd};
 use super::link::{FlowChange, ForwarderStatus, Outbox, PacketQueue, RelayMessage};
 use super::packet::TcpHeader;
 use std::collections::BTreeMap;
@@ -27,6 +30,8 @@ pub trait KeptSocket: Send + Sync {
     fn is_open(&self) -> bool;
     /// Binds the socket to the relay for good. Returns false if it has closed, or was reset.
     fn bind(&self) -> io::Result<bool>;
+    /// Makes the kernel send a packet that the client must acknowledge. Returns false if it sends none.
+    fn probe(&self) -> bool;
     /// Makes every further read and write fail.
     fn abort(&self);
 }
@@ -57,6 +62,7 @@ struct KeptFlow {
     state: FlowState,
     /// Time of the last packet, or else of the listing.
     active_at: BootTime,
+    delivery: FlowDelivery,
 }
 
 impl KeptFlow {
@@ -99,6 +105,9 @@ struct Link {
     began: Option<BootTime>,
     outbox: Arc<Outbox>,
     status: Option<ForwarderStatus>,
+    heard_at: Option<BootTime>,
+    /// Whether a new link should replace it. TCP would wait longer and longer before it tries again.
+    is_silent: bool,
 }
 
 impl Link {
@@ -131,6 +140,12 @@ struct ReplyPath {
     listed_at: BootTime,
     /// Replies from the gap between two owners.
     waiting: PacketQueue,
+    /// The other end of the last link that served the address.
+    peer: Option<Peer>,
+    delivery: PathDelivery,
+    /// The connection whose client was heard last, and the last one in a round of probes.
+    last_heard: Option<Flow>,
+    last_probed: Option<Flow>,
 }
 
 impl ReplyPath {
@@ -145,6 +160,9 @@ impl ReplyPath {
 
     fn switch_to(&mut self, id: u64, link: &Link, now: BootTime) {
         (self.state, self.alive_at) = (PathState::Served(id), now);
+        if self.peer.replace(link.peer) != Some(link.peer) {
+            self.delivery.record_move(now);
+        }
         for (flow, packet) in std::mem::take(&mut self.waiting).into_packets() {
             link.outbox.push(flow, packet);
         }
@@ -189,7 +207,12 @@ impl Carrier {
             }
             let socket = Arc::clone(socket);
             changes.push((socket.flow(), FlowChange::Added));
-            let kept = KeptFlow { socket, state: FlowState::Listed, active_at: now };
+            let kept = KeptFlow {
+                socket,
+                state: FlowState::Listed,
+                active_at: now,
+                delivery: FlowDelivery::default(),
+            };
             self.flows.insert(kept.socket.flow(), kept);
         }
         self.announce(&changes);
@@ -205,6 +228,9 @@ impl Carrier {
 
     /// Binds the socket of a listed connection.
     pub(super) fn bind(&mut self, flow: Flow) -> io::Result<()> {
+        if self.paths.get(&flow.address).is_some_and(|path| path.delivery.fault == Some(RelayEnd::Carrier)) {
+            return Err(io::Error::other("its packets do not pass this host"));
+        }
         if let Some(kept) = self.flows.get_mut(&flow).filter(|kept| !kept.is_bound())
             && kept.socket.bind()?
         {
@@ -228,7 +254,15 @@ impl Carrier {
             message.version = Some(self.version);
         });
         self.next_link += 1;
-        self.links.insert(self.next_link, Link { peer, began, outbox: Arc::clone(&outbox), status: None });
+        let link = Link {
+            peer,
+            began,
+            outbox: Arc::clone(&outbox),
+            status: None,
+            heard_at: began,
+            is_silent: false,
+        };
+        self.links.insert(self.next_link, link);
         (self.next_link, outbox)
     }
 
@@ -239,13 +273,13 @@ impl Carrier {
         self.paths.values_mut().filter(|path| path.link() == Some(id)).for_each(|path| path.state = next);
     }
 
-    /// Whether a peer has a link to its current process, with the current certificates of both ends.
+    /// Whether a peer has a working link to its current process, with the current certificates of both ends.
     pub(super) fn is_linked(&self, peer: Peer, roles: &AddressRoles) -> bool {
         let is_retiring =
             |link: &Link| peer != Peer::Local && link.status.as_ref().is_some_and(|it| it.is_retiring);
-        self.links
-            .values()
-            .any(|link| link.peer == peer && !is_retiring(link) && !roles.is_outdated(link.began))
+        self.links.values().any(|link| {
+            link.peer == peer && !link.is_silent && !is_retiring(link) && !roles.is_outdated(link.began)
+        })
     }
 
     pub(super) fn has_outdated_links(&self, roles: &AddressRoles) -> bool {
@@ -277,6 +311,9 @@ impl Carrier {
             Some(link) => link.outbox.push(flow, packet.to_vec()),
             None => path.waiting.push(flow, packet.to_vec()),
         }
+        if kept.delivery.record_reply(header, &mut path.delivery, now) {
+            kept.socket.probe();
+        }
         true
     }
 
@@ -291,6 +328,7 @@ impl Carrier {
         // This process may have been frozen. The owner has then reset the clients, and the message is old.
         self.abort_unserved(now, timeout);
         let Some(link) = self.links.get_mut(&id) else { return Vec::new() };
+        link.heard_at = link.heard_at.map(|_| now);
         let held_before = message.status.map(|status| link.status.replace(status).unwrap_or_default().held);
         for (address, path) in &mut self.paths {
             let is_new = held_before.as_ref().is_some_and(|held| !held.contains(address));
@@ -312,21 +350,24 @@ impl Carrier {
         let flow = header.as_request();
         let Some(kept) = self.flows.get_mut(&flow) else { return false };
         if header.is_syn() {
-            // The client reuses its port. The owner accepts the repeated SYN; this host must not.
-            if !kept.socket.is_open() {
-                self.unlist(&[(flow, FlowChange::Closed)]);
+            // The client reuses its port. An open socket answers with a challenge ACK, at which the client resets it.
+            // The owner then accepts the repeated SYN; this host must not.
+            if kept.socket.is_open() {
+                return kept.state == FlowState::Bound;
             }
+            self.unlist(&[(flow, FlowChange::Closed)]);
             return false;
         }
         kept.active_at = now;
         if header.is_reset() {
             kept.begin_end();
         }
-        if let (Some(path), Some(link)) = (self.paths.get_mut(&flow.address), self.links.get(&id))
-            && path.link() != Some(id)
-            && (path.is_routed || link.holds(flow.address))
-        {
-            path.switch_to(id, link, now);
+        if let (Some(path), Some(link)) = (self.paths.get_mut(&flow.address), self.links.get(&id)) {
+            if path.link() != Some(id) && (path.is_routed || link.holds(flow.address)) {
+                path.switch_to(id, link, now);
+            }
+            kept.delivery.record_request(header, &mut path.delivery, now);
+            path.last_heard = Some(flow);
         }
         kept.state != FlowState::Reset
     }
@@ -344,20 +385,27 @@ impl Carrier {
 
     /// Gives up the connections of each address that no forwarder has served in time.
     fn abort_unserved(&mut self, now: BootTime, timeout: Duration) {
-        let (mut changes, mut count) = (Vec::new(), 0);
+        let mut lost = Vec::new();
         for (address, path) in self.paths.iter_mut().filter(|(_, path)| path.is_lost(now, timeout)) {
             (path.state, path.alive_at, path.waiting) = (PathState::Unserved, now, PacketQueue::default());
-            for (flow, kept) in
-                self.flows.iter().filter(|(flow, kept)| flow.address == *address && kept.is_bound())
-            {
-                // The close of an ended connection may not have reached its client either.
-                changes.push((*flow, FlowChange::Aborted));
-                count += u64::from(!kept.has_ended());
-                kept.socket.abort();
-            }
+            lost.push(*address);
+        }
+        if !lost.is_empty() {
+            self.abort(|flow| lost.contains(&flow.address), "no owner relays them");
+        }
+    }
+
+    /// Gives bound connections up, so that the owner resets their clients.
+    fn abort(&mut self, is_selected: impl Fn(&Flow) -> bool, why: &str) {
+        let (mut changes, mut count) = (Vec::new(), 0);
+        for (flow, kept) in self.flows.iter().filter(|(flow, kept)| is_selected(flow) && kept.is_bound()) {
+            // The close of an ended connection may not have reached its client either.
+            changes.push((*flow, FlowChange::Aborted));
+            count += u64::from(!kept.has_ended());
+            kept.socket.abort();
         }
         if count > 0 {
-            tracing::warn!(count, "kept connections aborted, because no owner relays them");
+            tracing::warn!(count, why, "kept connections aborted");
             metrics::counter!("twinsite_relay_aborted_connections_total").increment(count);
         }
         self.unlist(&changes);

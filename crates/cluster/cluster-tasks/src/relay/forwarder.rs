@@ -48,6 +48,8 @@ struct Link {
     /// The version of the carrier's list; `None` before its first message.
     version: Option<u64>,
     sent: Option<ForwarderStatus>,
+    /// Set once the link has closed: the time until which its connections wait for the next one.
+    closed_until: Option<BootTime>,
 }
 
 impl Link {
@@ -91,7 +93,7 @@ pub(super) struct Forwarder {
     /// The checks of the calls that this host forwards.
     pub(super) own_checks: IceChecks,
     /// The checks from a handover. They wait until their address is here.
-    inherited_checks: IceChecks,
+    pub(super) inherited_checks: IceChecks,
 }
 
 impl Forwarder {
@@ -126,7 +128,7 @@ impl Forwarder {
     }
 
     pub(super) fn has_outdated_links(&self) -> bool {
-        self.links.values().any(|link| self.roles.is_outdated(link.began))
+        self.links.values().any(|link| link.closed_until.is_none() && self.roles.is_outdated(link.began))
     }
 
     pub(super) fn connect(&mut self, carrier: NodeId, began: Option<BootTime>) -> (u64, Arc<Outbox>) {
@@ -139,14 +141,22 @@ impl Forwarder {
             flows: BTreeMap::new(),
             version: None,
             sent: None,
+            closed_until: None,
         };
         self.next_link += 1;
         self.links.insert(self.next_link, link);
         (self.next_link, outbox)
     }
 
-    /// Removes a link. Its clients will be reset, unless another link lists them.
-    pub(super) fn disconnect(&mut self, id: u64, now: BootTime) {
+    /// Closes a link. Its clients will be reset after `until`, unless another link lists them by then.
+    pub(super) fn disconnect(&mut self, id: u64, until: BootTime) {
+        if let Some(link) = self.links.get_mut(&id) {
+            let is_empty = link.flows.values().all(BTreeSet::is_empty);
+            link.closed_until = Some(if is_empty { BootTime::default() } else { until });
+        }
+    }
+
+    fn remove(&mut self, id: u64, now: BootTime) {
         let link = self.links.remove(&id);
         let lost = self.orphan(link.iter().flat_map(Link::granted_flows), now);
         if self.links.is_empty() {
@@ -186,7 +196,9 @@ impl Forwarder {
         if self.awaits_calls() && self.roles.may_send(flow.address) {
             self.repeat_checks(flow.address, now);
         }
-        if let Some(link) = self.links.values_mut().rfind(|link| link.has(flow)) {
+        if let Some(link) =
+            self.links.values_mut().rfind(|link| link.closed_until.is_none() && link.has(flow))
+        {
             // The first packet shows a new owner sooner than the next tick.
             if link.sent.as_ref().is_none_or(|status| !status.held.contains(&flow.address)) {
                 link.update_status(&self.roles);
@@ -263,6 +275,10 @@ impl Forwarder {
 
     /// Updates the carriers, and resets the clients of lost connections at the addresses that this node holds.
     pub(super) fn tick(&mut self, now: BootTime) {
+        let is_over = |link: &Link| link.closed_until.is_some_and(|until| now >= until);
+        for id in self.links.iter().filter(|(_, link)| is_over(link)).map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.remove(id, now);
+        }
         // After an error, the next message of a link repeats this, and closes the link.
         if self.follow_grants(now).and_then(|()| self.prepare_addresses()).is_ok() {
             self.links.values_mut().for_each(|link| link.update_status(&self.roles));

@@ -9,6 +9,7 @@ use super::Relay;
 use super::carrier::{KeptSocket, Peer};
 use crate::address::arrivals::{Arrival, Arrivals, assignment};
 use crate::runtime::NodeRuntime;
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_controller::keeps_connections;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{
-    DisabledRule, DisabledRules, FloatingIpName, Incarnation, NodeId, Operation, OperationId, State, Step,
+    DisabledRule, DisabledRules, FloatingIpName, Incarnation, NodeId, Operation, OperationId, Reason, State,
+    Step,
 };
 
 /// Interval at which new connections are bound. A provider's switch resets those that are newer.
@@ -68,7 +70,7 @@ struct Sweep {
 }
 
 impl Relay {
-    /// Begins and ends the handovers of this incarnation's moves.
+    /// Begins and ends the handovers of the moves that leave this node.
     pub(super) fn follow_moves<M: NodeRuntime>(
         &self,
         state: &State,
@@ -87,12 +89,22 @@ impl Relay {
             next.is_some()
         });
         for ip in state.spec.iter().flat_map(|spec| &spec.floating_ips) {
-            let is_own = |operation: &&Operation| {
-                let from = operation.from.as_ref().map(|owner| (owner.node, owner.incarnation));
-                from == Some((self.0.me, incarnation)) && operation.target != self.0.me
+            let is_kept = |operation: &&Operation| {
+                let from = operation
+                    .from
+                    .as_ref()
+                    .filter(|from| from.node == self.0.me && operation.target != from.node);
+                let is_planned = keeps_connections(operation.kind, operation.reason);
+                from.is_some_and(|from| match from.incarnation.cmp(&incarnation) {
+                    Ordering::Equal => is_planned,
+                    // After a reload or a restart, this process accepts clients until the provider has changed the route.
+                    Ordering::Less => {
+                        ip.provider.is_routed() && (is_planned || operation.reason == Reason::OwnerStopped)
+                    }
+                    Ordering::Greater => false,
+                })
             };
-            if let Some(operation) = move_to_prepare(state, ip, arrivals).filter(is_own)
-                && keeps_connections(operation.kind, operation.reason)
+            if let Some(operation) = move_to_prepare(state, ip, arrivals).filter(is_kept)
                 && self.0.roles.is_known(ip.address)
             {
                 let start = || self.start::<M>(ip, vec![operation.target], Some(operation.id));
@@ -138,6 +150,7 @@ impl Relay {
         self.0.refusals.lock().clear();
         self.bind::<M>(sweep, Vec::new(), &sweep.targets).await?;
         self.bind::<M>(sweep, self.0.sockets.unbound(&sweep.ip), &sweep.targets).await?;
+        self.0.carrier.lock().probe_before_move(sweep.address, M::boot_now());
         ready.send_replace(Some(Ok(())));
         self.0.forwarder.lock().own_checks.expire(M::boot_now());
         let mut cursor = 0;

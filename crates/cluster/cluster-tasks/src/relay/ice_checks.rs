@@ -11,7 +11,7 @@ const LIFETIME: Duration = Duration::from_secs(10);
 /// Maximum number of flows to one address. A participant has two.
 const FLOWS_MAX: usize = 20_000;
 
-/// Checks in the order of their arrival. An instance sends its media to the source of the last one.
+/// Checks in the order of their arrival. An instance sends its media to the source of the last one that nominates.
 #[derive(Default)]
 pub(super) struct IceChecks {
     by_number: BTreeMap<u64, (BootTime, IceCheck)>,
@@ -49,6 +49,11 @@ impl IceChecks {
     pub(super) fn since(&self, address: IpAddr, cursor: &mut u64) -> Vec<IceCheck> {
         let newer = self.by_number.range(std::mem::replace(cursor, self.next_number)..);
         newer.map(|(_, (_, check))| check).filter(|check| check.flow.address == address).cloned().collect()
+    }
+
+    /// Returns the checks that have arrived since this time.
+    pub(super) fn newer_than(&self, time: BootTime) -> impl Iterator<Item = &IceCheck> {
+        self.by_number.values().filter(move |(at, _)| *at >= time).map(|(_, check)| check)
     }
 
     /// Removes the checks to an address.

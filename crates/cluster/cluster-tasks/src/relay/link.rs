@@ -1,5 +1,11 @@
-//! A link between a carrier and a forwarder: its messages, and the queue of each end.
+//! A link between a carrier and a forwarder: its messages, and the outbox of each end.
 
+mod queue;
+mod window;
+
+pub(super) use queue::PacketQueue;
+
+use super::delivery::RelayEnd;
 use crate::runtime::NodeRuntime;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,14 +13,17 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use twinsite_floating_ip::{Flow, IceCheck};
+use twinsite_model::BootTime;
+use window::{ACKNOWLEDGED_BYTES, Window};
 
 /// Interval between messages on a link without traffic.
 const HEARTBEAT: Duration = Duration::from_millis(200);
-/// Above this size, a queue drops the packets of connections that have more than their share in it.
-const FAIR_BYTES: usize = 256 << 10;
-const SHARE_PACKETS: u32 = 8;
-/// Above this size, a queue drops all packets.
-const QUEUE_BYTES_MAX: usize = 8 << 20;
+/// Time for which a forwarder keeps the connections of a closed link, so that their carrier can open another.
+const REDIAL_TIME: Duration = Duration::from_secs(1);
+/// The most bytes of large packets in one message. A small packet waits for the messages ahead of it.
+const MESSAGE_BYTES_MAX: usize = 32 << 10;
+/// The bytes by which small packets may exceed the window.
+const SMALL_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RelayMessage {
@@ -27,6 +36,10 @@ pub struct RelayMessage {
     pub packets: Vec<Vec<u8>>,
     /// From an owner during a handover, oldest first.
     pub ice_checks: Vec<IceCheck>,
+    /// The bytes of all packets that the sender has received on this link. Versions before 0.17.0 omit it.
+    pub received_bytes: Option<u64>,
+    /// From a carrier, when it has found out: whether packets pass each end.
+    pub delivers: BTreeMap<RelayEnd, bool>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,23 +75,29 @@ impl RelayChannel {
     }
 
     /// Exchanges messages until the channel closes, the other end is silent for `timeout`, or `receive` returns false.
+    /// Returns the time until which another link may take its place.
     pub(super) async fn run<M: NodeRuntime>(
         mut self,
         outbox: &Outbox,
         timeout: Duration,
         mut receive: impl FnMut(RelayMessage) -> bool,
-    ) {
+    ) -> BootTime {
         let sending = async {
             while let Ok(permit) = self.sender.reserve().await {
-                let _heartbeat_is_due = M::timeout(HEARTBEAT, outbox.filled.notified()).await;
-                permit.send(outbox.take());
+                let _heartbeat_is_due = M::timeout(HEARTBEAT, outbox.filled()).await;
+                permit.send(outbox.take(M::boot_now()));
             }
         };
+        let mut deadline = M::boot_now() + timeout;
         let receiving = async {
             while let Ok(Some(message)) = M::timeout(timeout, self.receiver.recv()).await {
+                let now = M::boot_now();
+                outbox.acknowledge(&message, now);
                 if !receive(message) {
+                    deadline = now;
                     return;
                 }
+                deadline = now + timeout;
             }
         };
         tokio::select! {
@@ -86,84 +105,94 @@ impl RelayChannel {
             () = receiving => {}
             () = sending => {}
         }
+        deadline.min(M::boot_now() + REDIAL_TIME)
     }
 }
 
-/// The content of a link's next message.
+/// The content of a link's next messages.
 #[derive(Default)]
 pub(super) struct Outbox {
-    next: Mutex<(RelayMessage, PacketQueue)>,
-    filled: Notify,
+    content: Mutex<Outgoing>,
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct Outgoing {
+    message: RelayMessage,
+    packets: PacketQueue,
+    window: Window,
+    received_bytes: u64,
+    /// The part of `received_bytes` that the other end has been told of.
+    acknowledged_bytes: u64,
+}
+
+impl Outgoing {
+    fn is_due(&self) -> bool {
+        (self.packets.has_small() && self.window.has_room(SMALL_BYTES_MAX))
+            || (self.packets.has_large() && self.window.has_room(0))
+            || self.received_bytes - self.acknowledged_bytes >= ACKNOWLEDGED_BYTES as u64
+            || self.message != RelayMessage::default()
+    }
 }
 
 impl Outbox {
     pub(super) fn write(&self, edit: impl FnOnce(&mut RelayMessage)) {
-        edit(&mut self.next.lock().0);
-        self.filled.notify_one();
+        edit(&mut self.content.lock().message);
+        self.changed.notify_one();
     }
 
     pub(super) fn push(&self, flow: Flow, packet: Vec<u8>) {
-        self.next.lock().1.push(flow, packet);
-        self.filled.notify_one();
+        self.content.lock().packets.push(flow, packet);
+        self.changed.notify_one();
     }
 
-    pub(super) fn take(&self) -> RelayMessage {
-        let (message, queue) = std::mem::take(&mut *self.next.lock());
-        RelayMessage { packets: queue.into_packets().map(|(_, packet)| packet).collect(), ..message }
+    /// Whether a message has been on its way for this long.
+    pub(super) fn is_late(&self, now: BootTime, time: Duration) -> bool {
+        self.content.lock().window.oldest().is_some_and(|sent_at| now.since(sent_at) > time)
     }
-}
 
-/// A bounded queue. A download fills it first and loses packets first, so that it slows down and others do not wait.
-#[derive(Default)]
-pub(super) struct PacketQueue {
-    packets: Vec<(Flow, Vec<u8>)>,
-    bytes: usize,
-    /// The packets of each connection, counted from the moment at which the queue exceeded its fair size.
-    shares: BTreeMap<Flow, u32>,
-}
-
-impl PacketQueue {
-    pub(super) fn push(&mut self, flow: Flow, packet: Vec<u8>) {
-        if self.bytes >= FAIR_BYTES {
-            let share = self.shares.entry(flow).or_default();
-            *share = share.saturating_add(1);
-            if *share > SHARE_PACKETS || self.bytes >= QUEUE_BYTES_MAX {
-                return metrics::counter!("twinsite_relay_dropped_packets_total").increment(1);
-            }
+    /// Records what a message of the other end acknowledges, and what it needs acknowledged.
+    pub(super) fn acknowledge(&self, message: &RelayMessage, now: BootTime) {
+        let mut content = self.content.lock();
+        content.received_bytes += message.packets.iter().map(|packet| packet.len() as u64).sum::<u64>();
+        if let Some(bytes) = message.received_bytes {
+            content.window.acknowledge(bytes, now);
         }
-        self.bytes += packet.len();
-        self.packets.push((flow, packet));
+        self.changed.notify_one();
     }
 
-    pub(super) fn into_packets(self) -> impl Iterator<Item = (Flow, Vec<u8>)> {
-        self.packets.into_iter()
+    async fn filled(&self) {
+        while !self.content.lock().is_due() {
+            self.changed.notified().await;
+        }
+    }
+
+    /// Returns the next message. Small packets come first, and large ones only as far as the window allows.
+    pub(super) fn take(&self, now: BootTime) -> RelayMessage {
+        let Outgoing { message, packets: queue, window, received_bytes, acknowledged_bytes } =
+            &mut *self.content.lock();
+        let (mut packets, mut large_bytes) = (Vec::new(), 0);
+        let mut send = |window: &mut Window, packet: Vec<u8>| {
+            window.add(packet.len());
+            packets.push(packet);
+        };
+        while window.has_room(SMALL_BYTES_MAX)
+            && let Some((_, packet)) = queue.pop_small()
+        {
+            send(window, packet);
+        }
+        while window.has_room(0)
+            && large_bytes < MESSAGE_BYTES_MAX
+            && let Some((_, packet)) = queue.pop_large()
+        {
+            large_bytes += packet.len();
+            send(window, packet);
+        }
+        window.end_message(now);
+        *acknowledged_bytes = *received_bytes;
+        RelayMessage { packets, received_bytes: Some(*received_bytes), ..std::mem::take(message) }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn flow(port: u16) -> Flow {
-        Flow::new(([198, 51, 100, 9], port).into(), ([192, 0, 2, 1], 443).into())
-    }
-
-    #[test]
-    fn a_download_displaces_no_other_packet() {
-        let mut queue = PacketQueue::default();
-        for port in 1..=1_000 {
-            (0..10).for_each(|_| queue.push(flow(0), vec![0; 1_280]));
-            queue.push(flow(port), vec![0; 100]);
-        }
-        let (download, others): (Vec<_>, Vec<_>) = queue.into_packets().partition(|(it, _)| *it == flow(0));
-        assert_eq!(others.len(), 1_000);
-        assert!((200..220).contains(&download.len()), "{}", download.len());
-    }
-
-    #[test]
-    fn many_connections_cannot_exceed_the_limit() {
-        let mut queue = PacketQueue::default();
-        (0..20_000).for_each(|port| queue.push(flow(port), vec![0; 1_280]));
-        assert!((QUEUE_BYTES_MAX..QUEUE_BYTES_MAX + 1_280).contains(&queue.bytes));
-    }
-}
+mod tests;

@@ -1,4 +1,4 @@
-//! Reads the endpoints and flags of a TCP packet.
+//! Reads the header of a TCP packet.
 
 use std::net::{IpAddr, SocketAddr};
 use twinsite_floating_ip::Flow;
@@ -15,6 +15,10 @@ pub struct TcpHeader {
     source: SocketAddr,
     destination: SocketAddr,
     flags: u8,
+    pub(super) sequence: u32,
+    pub(super) acknowledged: u32,
+    pub(super) window: u16,
+    pub(super) data_bytes: usize,
 }
 
 impl TcpHeader {
@@ -40,6 +44,10 @@ impl TcpHeader {
             source: SocketAddr::new(source, u16::from_be_bytes([tcp[0], tcp[1]])),
             destination: SocketAddr::new(destination, u16::from_be_bytes([tcp[2], tcp[3]])),
             flags: tcp[13],
+            sequence: u32::from_be_bytes([tcp[4], tcp[5], tcp[6], tcp[7]]),
+            acknowledged: u32::from_be_bytes([tcp[8], tcp[9], tcp[10], tcp[11]]),
+            window: u16::from_be_bytes([tcp[14], tcp[15]]),
+            data_bytes: segment.len().saturating_sub(usize::from(tcp[12] >> 4) * 4),
         })
     }
 

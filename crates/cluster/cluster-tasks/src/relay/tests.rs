@@ -111,6 +111,10 @@ impl KeptSocket for FakeSocket {
         Ok(self.is_open())
     }
 
+    fn probe(&self) -> bool {
+        false
+    }
+
     fn abort(&self) {
         self.0.store(false, Ordering::Relaxed);
     }
@@ -163,9 +167,9 @@ impl Fixture {
     /// Passes one message each way on both links. Returns the number of packets for the socket.
     fn exchange(&mut self, now: u64) -> usize {
         let exchange = |host: &mut Host| {
-            host.forwarder.receive(host.at_forwarder.0, host.at_carrier.1.take(), at(now)).unwrap();
+            host.forwarder.receive(host.at_forwarder.0, host.at_carrier.1.take(at(now)), at(now)).unwrap();
             host.forwarder.tick(at(now));
-            self.carrier.receive(host.at_carrier.0, host.at_forwarder.1.take(), at(now), TIMEOUT).len()
+            self.carrier.receive(host.at_carrier.0, host.at_forwarder.1.take(at(now)), at(now), TIMEOUT).len()
         };
         let delivered = self.hosts.iter_mut().map(exchange).sum();
         self.carrier.expire(at(now), TIMEOUT);
@@ -320,6 +324,32 @@ fn only_the_owner_resets_the_clients_of_a_lost_carrier() {
 }
 
 #[test]
+fn the_connections_of_a_closed_link_wait_for_the_next_one() {
+    let mut fixture = Fixture::new();
+    for host in &mut fixture.hosts {
+        host.forwarder.disconnect(host.at_forwarder.0, at(2));
+        fixture.carrier.disconnect(host.at_carrier.0);
+        host.forwarder.tick(at(1));
+        host.at_forwarder = host.forwarder.connect(CARRIER, Some(at(1)));
+        host.at_carrier = fixture.carrier.connect(Peer::Node(NodeId(1)), Some(at(1)));
+    }
+    assert_eq!(fixture.is_diverted(), [true; 2]);
+    fixture.reply(ACK, 1);
+    (1..=3).for_each(|now| assert_eq!(fixture.exchange(now), 0));
+    assert_eq!((fixture.sent(), fixture.is_diverted()), ([1, 0], [true; 2]));
+    assert_eq!(*fixture.hosts[0].kernel.reset.lock(), []);
+}
+
+#[test]
+fn a_silent_link_is_replaced_before_its_timeout() {
+    let (mut fixture, roles) = (Fixture::new(), AddressRoles::default());
+    for (now, is_linked) in [(1, true), (2, false)] {
+        fixture.carrier.watch(at(now), TIMEOUT);
+        assert_eq!(fixture.carrier.is_linked(Peer::Node(NodeId(1)), &roles), is_linked);
+    }
+}
+
+#[test]
 fn a_frozen_carrier_does_not_trust_the_messages_that_waited() {
     let mut fixture = Fixture::new();
     fixture.request(ACK);
@@ -341,12 +371,12 @@ fn a_closed_socket_counts_until_its_last_byte_is_sent() {
 }
 
 #[test]
-fn a_syn_never_reaches_the_carriers_kernel_and_frees_only_a_closed_connection() {
+fn a_syn_reaches_only_an_open_socket_and_frees_only_a_closed_connection() {
     let mut fixture = Fixture::new();
     for is_open in [true, false] {
         fixture.socket.0.store(is_open, Ordering::Relaxed);
         fixture.request(SYN);
-        assert_eq!(fixture.exchange(1) + fixture.exchange(1), 0);
+        assert_eq!(fixture.exchange(1) + fixture.exchange(1), usize::from(is_open));
         assert_eq!(fixture.is_diverted(), [is_open; 2]);
     }
 }
@@ -362,11 +392,14 @@ fn a_starting_node_confirms_only_what_it_diverts() {
         ..RelayMessage::default()
     };
     forwarder.receive(id, list, at(0)).unwrap();
-    assert_eq!(outbox.take().status, None);
+    assert_eq!(outbox.take(at(1)).status, None);
     roles.set(flow(1).address, Role::Leased(Weak::new()));
     roles.set_grants(grants(&[CARRIER]));
     forwarder.tick(at(1));
-    assert_eq!((outbox.take().status.map(|it| it.confirmed), kernel.diverted.lock().len()), (Some(1), 1));
+    assert_eq!(
+        (outbox.take(at(1)).status.map(|it| it.confirmed), kernel.diverted.lock().len()),
+        (Some(1), 1)
+    );
 }
 
 /// An early check would direct the media to a host that may not send it.

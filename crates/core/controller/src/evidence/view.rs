@@ -58,14 +58,14 @@ impl<'a> View<'a> {
         serving.filter(|node| self.fresh_report(*node).is_some()).collect()
     }
 
-    /// Returns the observers, and those that decide a tie of their votes. These are at the site of all owners.
-    pub(crate) fn voting_observers(&self) -> Observers {
-        let owners = self.spec.floating_ips.iter().filter_map(|ip| self.owner(&ip.name));
-        let sites: BTreeSet<_> = owners.filter_map(|owner| self.site_of(owner.node)).collect();
+    /// Returns the observers, and those that decide a tie of their votes. These are at the site of all `receivers`, the
+    /// nodes that get the clients' packets.
+    pub(crate) fn voting_observers(&self, receivers: impl Iterator<Item = NodeId>) -> Observers {
+        let sites: BTreeSet<_> = receivers.filter_map(|node| self.site_of(node)).collect();
         let decides = |node: &&NodeId| {
-            let is_at_owners = sites.len() == 1 && self.site_of(**node) == sites.first().copied();
+            let gets_clients = sites.len() == 1 && self.site_of(**node) == sites.first().copied();
             // A node that reaches no upstream is at fault itself, and loses the address.
-            is_at_owners && self.leader_term.opinions.has_good_vote(**node) == Some(true)
+            gets_clients && self.leader_term.opinions.has_good_vote(**node) == Some(true)
         };
         let all = self.observers();
         let deciding = all.iter().filter(decides).copied().collect();

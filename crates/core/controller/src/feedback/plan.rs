@@ -5,6 +5,7 @@ use crate::evidence::view::View;
 use crate::moves::rule_result::RuleResult;
 use crate::moves::{journal, manual_moves, placement};
 use crate::operator::OperatorRefusal;
+use crate::report::FaultKind;
 use std::time::Duration;
 use twinsite_model::spec::{FloatingIpSpec, UpstreamSpec};
 use twinsite_model::state::failover_stats::MoveTrigger;
@@ -34,8 +35,14 @@ pub struct Plan {
     pub rooms: Option<u32>,
     /// Tunnels that would reconnect; `None` when the owner has not reported.
     pub tunnels: Option<u32>,
-    /// Whether the owner would keep those tunnels open instead.
+    /// Running requests at the owner, such as event streams and downloads.
+    pub streams: u32,
+    /// Whether the owner would keep those tunnels and streams open instead.
     pub keeps_connections: bool,
+    /// The tunnels that would reconnect all the same, because their forwarded media cannot follow.
+    pub stranded_tunnels: u32,
+    /// The nodes at which kept connections have failed. The move would try to keep them, without a promise.
+    pub failed_relays: Vec<NodeId>,
     /// The nodes that carry connections from before earlier moves, with their number.
     pub carriers: Vec<(NodeId, u32)>,
 }
@@ -63,8 +70,19 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
     let steps = steps(view, ip, choice.kind, &fence, commit);
     let target = choice.target.as_ref().map(|target| target.node);
     let loads = view.spec.nodes.iter().filter_map(|node| Some((node.id, view.fresh_report(node.id)?.load)));
+    let tries_to_keep =
+        keeps_connections(choice.kind, manual_moves::reason(request)) && can_keep(view, ip, target);
+    let has_failed = |node: &NodeId| {
+        tries_to_keep
+            && view.fresh_report(*node).is_some_and(|report| report.faults.contains_key(&FaultKind::Relay))
+    };
+    let failed_relays: Vec<_> =
+        owner.map(|owner| owner.node).into_iter().chain(target).filter(has_failed).collect();
     Ok(Plan {
-        keeps_connections: keeps_connections(choice.kind, Reason::Operator) && can_keep(view, ip, target),
+        keeps_connections: tries_to_keep && failed_relays.is_empty(),
+        failed_relays,
+        streams: load.map_or(0, |load| load.streams),
+        stranded_tunnels: load.filter(|_| tries_to_keep).map_or(0, |load| load.stranded_tunnels),
         carriers: loads.map(|(node, load)| (node, load.carried)).filter(|(_, count)| *count > 0).collect(),
         ip: ip.name.clone(),
         kind: choice.kind,

@@ -29,7 +29,7 @@ pub(crate) fn begin(view: &View<'_>, request: &MoveRequest) -> Result<Command, O
     Ok(Command::BeginOperation {
         ip: ip.name.clone(),
         kind: choice.kind,
-        reason: if choice.kind == OperationKind::Forced { Reason::Recovery } else { Reason::Operator },
+        reason: reason(request),
         evidence: vec!["a person asked for it".to_owned()],
         from: view.owner(&ip.name).map(|owner| owner.token),
         target: target.node,
@@ -37,6 +37,14 @@ pub(crate) fn begin(view: &View<'_>, request: &MoveRequest) -> Result<Command, O
         detection: Duration::ZERO,
         overrides: request.overrides.clone(),
     })
+}
+
+pub(crate) const fn reason(request: &MoveRequest) -> Reason {
+    match request.kind {
+        MoveKind::Forced { .. } => Reason::Recovery,
+        _ if request.closes => Reason::OperatorClose,
+        _ => Reason::Operator,
+    }
 }
 
 /// Returns the requested address, unless a move of it is running or proposed.

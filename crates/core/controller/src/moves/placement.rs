@@ -165,7 +165,9 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
         },
         None => cause,
     };
+    let reload_ends = owner.and_then(|owner| reload_deadline(view, ip, owner));
     match choose(view, ip, owner, &cause) {
+        Err(_) if let Some(until) = reload_ends => PlacementDecision::Listen(until),
         Ok(target) if awaits_probes(view, ip, &target) => PlacementDecision::Listen(view.ready_at()),
         Ok(target) => PlacementDecision::Move(Box::new(ProposedMove { cause, target })),
         Err((rules, unfit)) => PlacementDecision::Blocked(Box::new(BlockedMove { cause, rules, unfit })),
@@ -201,6 +203,16 @@ fn after_crash(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner, cause: Cause
     }
     let until = view.leader_term.lease_manager.last_grant(&ip.name, owner.token).map(|seen| seen + RESTART);
     until.filter(|until| view.now < *until).map_or(Ok(cause), Err)
+}
+
+/// Returns the time until which a routed address waits for the successor of its reloading owner, if that is still to come.
+/// The former process serves its connections meanwhile, and the successor needs no provider call.
+fn reload_deadline(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<BootTime> {
+    let (term, leases) = (view.leader_term, &view.leader_term.lease_manager);
+    let is_reloading = leases.released_by(&ip.name, owner) == Some(ReleaseSource::ReloadingHolder);
+    let until =
+        leases.last_grant(&ip.name, owner.token).unwrap_or(term.elected_at) + view.timing.lease + RESTART;
+    (is_reloading && view.now < until).then_some(until)
 }
 
 /// Whether every node that may own the address has reported or is known to have exited.
@@ -243,6 +255,12 @@ pub(crate) fn owner_gone(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) ->
         Some(ReleaseSource::Holder) => {
             let line = format!("{name} has let go of token {}", owner.token);
             return Ok(Cause::unserved(Reason::OwnerStopped, line));
+        }
+        Some(ReleaseSource::ReloadingHolder) => {
+            return Ok(Cause::unserved(
+                Reason::OwnerStopped,
+                format!("{name} has replaced its process in a reload"),
+            ));
         }
         Some(ReleaseSource::Guardian) => {
             let line = format!("the guardian of {name} saw the holder of token {} end", owner.token);
@@ -404,10 +422,16 @@ fn choose(
         last: owner_node.filter(|_| cause.reason != Reason::OwnerRestarted),
         fatal_version: owner.and_then(|owner| crash_loop::fatal_version(view, ip, owner, cause.reason)),
     };
+    let reloading = owner.filter(|owner| reload_deadline(view, ip, owner).is_some());
+    let is_successor = |node: &NodeSpec, owner: &Owner| {
+        node.id == owner.node
+            && view.state.nodes.get(&node.id).is_some_and(|it| it.incarnation > owner.incarnation)
+    };
     let mut unfit = Vec::new();
     let mut best = None;
     for node in ranked(view, ip, preference) {
-        if (leaves && Some(&node.site) == owner_site)
+        if reloading.is_some_and(|owner| !is_successor(node, owner))
+            || (leaves && Some(&node.site) == owner_site)
             || (cause.reason == Reason::Preference && Some(&node.site) != preferred)
             || (cause.reason == Reason::OwnerIneligible && Some(node.id) == owner_node)
             || cause.difference.as_ref().is_some_and(|found| !found.better.contains(&node.id))
@@ -415,9 +439,9 @@ fn choose(
             continue;
         }
         let obstacle = match cause.difference {
-            _ if cause.unserved => rules::absent(view, node),
-            Some(_) => rules::absent(view, node).or_else(|| rules::unprepared(view, node)),
-            None => rules::unfit(view, ip, node),
+            _ if cause.unserved && reloading.is_none() => rules::absent(view, node),
+            None if !cause.unserved => rules::unfit(view, ip, node),
+            _ => rules::absent(view, node).or_else(|| rules::unprepared(view, node)),
         };
         let obstacle = obstacle
             .or_else(|| misses_grants(view, owner, cause.reason, node))

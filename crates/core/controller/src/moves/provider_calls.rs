@@ -194,6 +194,12 @@ pub(crate) fn route(view: &View<'_>, ip: &FloatingIpName) -> Route {
     }
 }
 
+/// Returns the node that gets the packets of an address. That is the former owner while a provider still routes them there.
+pub(crate) fn receiver(view: &View<'_>, ip: &FloatingIpSpec) -> Option<NodeId> {
+    let routed = ip.provider.is_routed().then(|| newest(view, &ip.name)?.to).flatten();
+    routed.or_else(|| Some(view.owner(&ip.name)?.node))
+}
+
 /// Returns the summary of all reports about providers.
 pub(crate) fn digest(view: &View<'_>) -> ProviderDigest {
     let mut digest = ProviderDigest::default();

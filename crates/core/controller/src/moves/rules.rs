@@ -92,14 +92,13 @@ pub(crate) fn lacks_store(view: &View<'_>, target: &NodeSpec) -> bool {
 }
 
 /// Whether a node has a lesser fault. Failing requests and overload do not count, because only a node with clients can have them.
-/// Neither does the history of another node.
+/// Neither does the history of another node, nor a fault of the relay, which new connections do not use.
 pub(crate) fn is_degraded(view: &View<'_>, node: &NodeSpec) -> bool {
     let report = view.fresh_report(node.id);
     report.is_some_and(|report| {
-        report
-            .faults
-            .keys()
-            .any(|kind| !matches!(kind, FaultKind::Requests | FaultKind::Overload | FaultKind::History))
+        report.faults.keys().any(|kind| {
+            !matches!(kind, FaultKind::Requests | FaultKind::Overload | FaultKind::History | FaultKind::Relay)
+        })
     })
 }
 

@@ -32,10 +32,12 @@ pub enum FaultKind {
     History,
     /// Probes of a floating IP fail, but clients are not known to. The leader finds this fault.
     Probes,
+    /// The packets of kept connections did not pass this host.
+    Relay,
 }
 
 impl FaultKind {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Disk,
         Self::Clock,
         Self::Descriptors,
@@ -47,6 +49,7 @@ impl FaultKind {
         Self::ProbeTarget,
         Self::History,
         Self::Probes,
+        Self::Relay,
     ];
 
     /// Returns the name in messages between nodes, and in logs.

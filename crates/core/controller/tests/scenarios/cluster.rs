@@ -464,5 +464,5 @@ impl Cluster {
 
 /// Builds an operator's move request.
 pub(crate) fn move_request(kind: MoveKind, to: MoveTarget, overrides: &[SafetyRule]) -> MoveRequest {
-    MoveRequest { ip: ip(), kind, to, overrides: overrides.to_vec() }
+    MoveRequest { ip: ip(), kind, to, overrides: overrides.to_vec(), closes: false }
 }

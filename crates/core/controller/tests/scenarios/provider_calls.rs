@@ -2,11 +2,13 @@
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip, move_request};
 use std::time::Duration;
-use twinsite_controller::{Alarm, Forecast, NoMoveReason, Notice, OperatorAction, RoutingView};
+use twinsite_controller::{
+    Alarm, Forecast, NoMoveReason, Notice, OperatorAction, ReleaseSource, RoutingView,
+};
 use twinsite_model::spec::{NodeKind, ProviderKind};
 use twinsite_model::{
     Command, Format, Generation, MoveKind, MoveTarget, NodeId, Outcome, ProviderCall, ProviderCallId,
-    ProviderCallOutcome, SafetyRule, Step,
+    ProviderCallOutcome, SafetyRule, Step, Verdict,
 };
 
 /// Returns a cluster whose address is owned by the first node and routed there.
@@ -288,4 +290,51 @@ fn the_last_routing_counts_while_no_node_may_read() {
     assert_eq!(sent(&cluster).len(), 2);
     cluster.run(Duration::from_secs(3));
     assert_eq!((sent(&cluster).len(), cluster.provider.to), (3, Some(SBG_1)));
+}
+
+/// Returns the cluster one second after its owner has released the address for a reload, and the number of provider calls.
+fn reloading() -> (Cluster, usize) {
+    let mut cluster = routed();
+    let (owner, calls) = (cluster.owner().unwrap(), sent(&cluster).len());
+    cluster.silent.insert(GRA_1);
+    cluster.release(&ip(), &owner, ReleaseSource::ReloadingHolder);
+    cluster.run(Duration::from_secs(1));
+    assert_eq!(cluster.owner(), Some(owner));
+    (cluster, calls)
+}
+
+#[test]
+fn a_reload_of_the_owner_calls_no_provider() {
+    let (mut cluster, calls) = reloading();
+    let before = cluster.owner().unwrap();
+    cluster.silent.remove(&GRA_1);
+    cluster.record_incarnation(GRA_1, before.incarnation.0 + 1);
+    cluster.run_until("the successor", |cluster| {
+        cluster.owner().unwrap().token > before.token && cluster.is_settled()
+    });
+    assert_eq!((cluster.owner_node(), sent(&cluster).len()), (Some(GRA_1), calls));
+    assert!(
+        cluster.core.state.automatic_failovers.is_empty() && cluster.core.state.lost_incarnations.is_empty()
+    );
+}
+
+#[test]
+fn an_address_leaves_a_node_whose_successor_does_not_start() {
+    let (mut cluster, _) = reloading();
+    cluster.run(Duration::from_secs(11));
+    assert!(cluster.provider.to.is_some_and(|node| node != GRA_1));
+}
+
+#[test]
+fn the_site_that_still_gets_the_clients_decides_a_tie_of_health_votes() {
+    let mut cluster = routed();
+    cluster.provider.slow = true;
+    move_to(&mut cluster, SBG_1);
+    cluster.run_until("the new owner", |cluster| cluster.owner_node() == Some(SBG_1));
+    cluster.network.are_sites_apart = true;
+    cluster.run(Duration::from_secs(10));
+    let verdicts =
+        cluster.core.state.verdicts.iter().filter(|(_, record)| record.health == Verdict::Unhealthy);
+    let unhealthy: Vec<_> = verdicts.map(|(upstream, _)| upstream.as_str()).collect();
+    assert!(!unhealthy.is_empty() && unhealthy.iter().all(|name| name.starts_with("sbg")), "{unhealthy:?}");
 }

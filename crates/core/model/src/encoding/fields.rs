@@ -127,6 +127,7 @@ choice!(
         OwnerStopped,
         Reconfigured,
         Unreachable,
+        OperatorClose,
     ]
 );
 choice!(Step, LogStep, [Decide, Drain, Fence, Move, Observe, Announce, Verify]);

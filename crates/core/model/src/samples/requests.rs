@@ -85,3 +85,17 @@ pub(crate) fn commands_of_format_16() -> [(&'static str, Command); 2] {
         ("begin-after-detection", begin),
     ]
 }
+
+pub(crate) fn switchover_with_close() -> Command {
+    Command::BeginOperation {
+        ip: "public".parse().unwrap(),
+        kind: OperationKind::Switchover,
+        reason: Reason::OperatorClose,
+        evidence: Vec::new(),
+        from: Some(Token::new(1, 1)),
+        target: NodeId(3),
+        target_incarnation: Incarnation(30),
+        overrides: Vec::new(),
+        detection: Duration::ZERO,
+    }
+}

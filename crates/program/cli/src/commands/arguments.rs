@@ -95,6 +95,16 @@ pub struct MoveArguments {
     pub no_wait: bool,
 }
 
+/// `switchover`.
+#[derive(Debug, Args)]
+pub struct SwitchoverArguments {
+    #[command(flatten)]
+    pub common: MoveArguments,
+    /// Make the present clients reconnect too, instead of keeping their connections at the former host
+    #[arg(long)]
+    pub close: bool,
+}
+
 /// `abort`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:

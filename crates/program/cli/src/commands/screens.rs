@@ -260,7 +260,10 @@ fn a_plan_shows_steps_rules_and_the_refusal() {
         predicted_from_moves: 5,
         rooms: Some(3),
         tunnels: Some(12),
+        streams: 0,
         keeps_connections: false,
+        stranded_tunnels: 0,
+        failed_relays: Vec::new(),
         moves_media: false,
         carried_connections: [("sbg-1".to_owned(), 3)].into(),
     };

@@ -7,7 +7,7 @@ use super::administer::server_certificates::ServerCertificateCommand;
 use super::arguments::{
     AbortArguments, CheckArguments, CompareArguments, DemoArguments, ExplainArguments, MeetingArguments,
     MoveArguments, NodeArguments, QueryArguments, RecoverArguments, ReloadArguments, SimArguments,
-    StatusArguments, WatchArguments,
+    StatusArguments, SwitchoverArguments, WatchArguments,
 };
 use super::configure::adapt::AdaptArguments;
 use super::configure::schema::SchemaArguments;
@@ -151,8 +151,9 @@ until its connections have ended. If this program fails to start, the former one
     #[command(after_help = "Examples:
   twinsite switchover --to sbg --plan
   twinsite switchover --to sbg
+  twinsite switchover --to sbg --close
   twinsite switchover --to gra-2 --no-wait")]
-    Switchover(MoveArguments),
+    Switchover(SwitchoverArguments),
     /// Move a floating IP away from an unhealthy owner
     #[command(after_help = "Examples:
   twinsite failover --plan

@@ -92,6 +92,7 @@ fn releases() -> Vec<u8> {
         incarnation: 2,
         token: Some(token()),
         by_guardian: true,
+        reloads: false,
         more,
     }
     .encode_to_vec()

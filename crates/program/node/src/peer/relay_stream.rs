@@ -5,7 +5,7 @@ use super::wire::{self, MalformedMessage};
 use prost::Message;
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use twinsite_cluster_tasks::{FlowChange, ForwarderStatus, RelayChannel, RelayMessage};
+use twinsite_cluster_tasks::{FlowChange, ForwarderStatus, RelayChannel, RelayEnd, RelayMessage};
 use twinsite_floating_ip::{Flow, IceCheck};
 
 /// The name of the protocol in the TLS handshake. An earlier version rejects it.
@@ -50,7 +50,8 @@ async fn read_frame(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<RelayMe
 }
 
 /// Returns the message after its length.
-fn encode(RelayMessage { changes, version, status, packets, ice_checks }: RelayMessage) -> Vec<u8> {
+fn encode(message: RelayMessage) -> Vec<u8> {
+    let RelayMessage { changes, version, status, packets, ice_checks, received_bytes, delivers } = message;
     let changes = changes.into_iter().map(|(flow, change)| pb::RelayChange {
         address: wire::address_to_pb(flow.address),
         connection: Some(wire::connection_to_pb(flow.tuple)),
@@ -73,6 +74,9 @@ fn encode(RelayMessage { changes, version, status, packets, ice_checks }: RelayM
         status,
         packets,
         ice_checks: ice_checks.collect(),
+        received_bytes,
+        carrier_delivers: delivers.get(&RelayEnd::Carrier).copied(),
+        owner_delivers: delivers.get(&RelayEnd::Owner).copied(),
     };
     let length = frame.encoded_len();
     let mut bytes = Vec::with_capacity(4 + length);
@@ -82,8 +86,16 @@ fn encode(RelayMessage { changes, version, status, packets, ice_checks }: RelayM
 }
 
 fn decode(frame: &[u8]) -> Result<RelayMessage, MalformedMessage> {
-    let pb::RelayFrame { changes, version, status, packets, ice_checks } =
-        pb::RelayFrame::decode(frame).map_err(|_| MalformedMessage("not a message of the relay"))?;
+    let pb::RelayFrame {
+        changes,
+        version,
+        status,
+        packets,
+        ice_checks,
+        received_bytes,
+        carrier_delivers,
+        owner_delivers,
+    } = pb::RelayFrame::decode(frame).map_err(|_| MalformedMessage("not a message of the relay"))?;
     let changes = changes.into_iter().map(|m| {
         let flow = flow(&m.address, m.connection)?;
         let end = if m.aborted { FlowChange::Aborted } else { FlowChange::Closed };
@@ -96,12 +108,15 @@ fn decode(frame: &[u8]) -> Result<RelayMessage, MalformedMessage> {
     let ice_checks = ice_checks
         .into_iter()
         .map(|m| Ok(IceCheck { flow: flow(&m.address, m.connection)?, request: m.request }));
+    let delivers = [(RelayEnd::Carrier, carrier_delivers), (RelayEnd::Owner, owner_delivers)];
     Ok(RelayMessage {
         changes: changes.collect::<Result<_, _>>()?,
         version,
         status: status.transpose()?,
         packets,
         ice_checks: ice_checks.collect::<Result<_, _>>()?,
+        received_bytes,
+        delivers: delivers.into_iter().filter_map(|(end, delivers)| Some((end, delivers?))).collect(),
     })
 }
 
@@ -124,6 +139,8 @@ mod tests {
             status: Some(ForwarderStatus { confirmed: 7, held: [flow.address].into(), is_retiring: true }),
             packets: vec![vec![1, 2], vec![]],
             ice_checks: vec![IceCheck { flow, request: vec![0, 1] }],
+            received_bytes: Some(0),
+            delivers: [(RelayEnd::Carrier, false), (RelayEnd::Owner, true)].into(),
         }
     }
 

@@ -69,6 +69,8 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
         rooms_in_use: report.rooms_in_use.iter().map(|room| room.0.to_vec()).collect(),
         rooms: report.load.rooms,
         tunnels: report.load.tunnels,
+        streams: report.load.streams,
+        stranded_tunnels: report.load.stranded_tunnels,
         carried: report.load.carried,
         relays: report.load.relays,
         full: report.load.is_full,
@@ -348,6 +350,8 @@ pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessag
         load: LoadView {
             rooms: m.rooms,
             tunnels: m.tunnels,
+            streams: m.streams,
+            stranded_tunnels: m.stranded_tunnels,
             carried: m.carried,
             relays: m.relays,
             is_full: m.full,

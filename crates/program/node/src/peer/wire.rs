@@ -142,7 +142,8 @@ pub(super) fn releases_to_pb(first: &Release, more: &[Release]) -> pb::ReleaseRe
         node: first.node.0,
         incarnation: first.incarnation.0,
         token: token(first),
-        by_guardian: first.by == ReleaseSource::Guardian,
+        by_guardian: first.by != ReleaseSource::Holder,
+        reloads: first.by == ReleaseSource::ReloadingHolder,
         more: more
             .iter()
             .map(|next| pb::ReleasedToken { ip: next.ip.to_string(), token: token(next) })
@@ -156,7 +157,11 @@ pub(super) fn releases(m: pb::ReleaseRequest) -> Result<Vec<Release>, MalformedM
         return Err(MalformedMessage("a list is too long"));
     }
     let (node, incarnation) = (NodeId(m.node), Incarnation(m.incarnation));
-    let by = if m.by_guardian { ReleaseSource::Guardian } else { ReleaseSource::Holder };
+    let by = match (m.reloads, m.by_guardian) {
+        (true, _) => ReleaseSource::ReloadingHolder,
+        (false, true) => ReleaseSource::Guardian,
+        (false, false) => ReleaseSource::Holder,
+    };
     let all = std::iter::once(pb::ReleasedToken { ip: m.ip, token: m.token }).chain(m.more);
     all.map(|it| Ok(Release { ip: ip_name(it.ip)?, node, incarnation, token: required_token(it.token)?, by }))
         .collect()

@@ -18,12 +18,14 @@ use super::shared::NodeShared;
 use super::task_set::TaskSet;
 use super::traffic::announcing::AnnouncementHandle;
 use super::traffic::media::{MediaForwarder, RoomReconnector};
+use super::traffic::moved_calls::MovedCalls;
 use super::traffic::redis::{LocalRedisDriver, serve_endpoint};
 use super::traffic::restarting::InstanceRestarter;
 use super::traffic::{acme, dynamic_upstreams, file_roots, passive, ticket_keys};
 use super::{exclusions, founding, known_spec};
 use crate::error::NodeError;
 use crate::incident::{IncidentSender, LocalIncarnation};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -53,6 +55,7 @@ type StopReason = Result<Option<ReloadOrder>, NodeError>;
 
 /// Runs all tasks until a signal or a reload arrives, the guardian is lost, or the consensus stops.
 pub(super) async fn run_until_stopped(
+    config_file: &Path,
     loaded: HostConfig,
     recovery: Option<RecoveryNote>,
     shared: &Arc<NodeShared>,
@@ -79,6 +82,7 @@ pub(super) async fn run_until_stopped(
     let failed =
         |source| NodeError::System { what: "listen on the control socket in the data directory", source };
     let mut reloads = reload::serve(&data, Arc::clone(shared)).map_err(failed)?;
+    tasks.optional("the reload at SIGHUP", reload::follow_hangups(config_file.to_owned()));
     tracing::info!("ready");
 
     let why = tokio::select! {
@@ -138,6 +142,7 @@ impl Assembly {
             announced: self.announced.clone(),
             media: self.media.clone(),
             rejoining: RoomReconnector::default(),
+            moved_calls: MovedCalls::default(),
             hub: self.hub.clone(),
             incidents,
             providers: ProviderCallRunners::new(shared.provider_clients.clone()),
@@ -263,7 +268,7 @@ impl Assembly {
         tasks.vital("the check of file roots", file_roots::run(Arc::clone(shared)));
         let checking = passive::run(proxy.clone(), Arc::clone(&shared.probes), shared.sessions.clone());
         tasks.vital("the passive health check", checking);
-        tasks.optional("the relay's time limit", host.clone().enforce_limit(Arc::clone(shared)));
+        tasks.optional("the review of kept connections", host.clone().review(Arc::clone(shared)));
         if loaded.me.kind.may_own() {
             tasks.optional("the relay's reader of connectivity checks", host.clone().read_ice_checks());
         }

@@ -7,6 +7,7 @@ use super::address::providers::ProviderCallRunners;
 use super::shared::NodeShared;
 use super::traffic::announcing::AnnouncementHandle;
 use super::traffic::media::{MediaForwarder, RoomReconnector};
+use super::traffic::moved_calls::MovedCalls;
 use crate::incident::IncidentSender;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,6 +32,7 @@ pub(super) struct NodeComponents {
     pub media: MediaForwarder,
     /// Reconnects rooms whose announced address has changed.
     pub rejoining: RoomReconnector,
+    pub moved_calls: MovedCalls,
     /// Publishes changes to the public API.
     pub hub: WatchHub,
     /// Passes changes to the incident reports.
@@ -108,6 +110,9 @@ impl NodeHooks for NodeComponents {
             self.shared.published.store(state.revision.0, Ordering::Release);
         }
         self.rejoining.follow(before, state, arrivals, self.shared.proxy.as_ref());
+        if let Some(host) = &self.shared.relay {
+            self.moved_calls.follow(state, arrivals, host, self.shared.node.me);
+        }
         if before.moves != state.moves {
             self.media.moved(state);
         }

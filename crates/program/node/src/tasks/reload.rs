@@ -4,11 +4,14 @@
 //! successor, and stays only for those connections. The successor is an ordinary new incarnation. It inherits no lease,
 //! token or database lock, so no safety rule has an exception for it.
 
+mod container;
+mod hangup;
 mod predecessor;
 mod protocol;
 mod server;
 mod successor;
 
+pub(super) use hangup::follow_hangups;
 pub(super) use predecessor::Predecessor;
 pub(super) use server::{ReloadOrder, serve};
 
@@ -43,7 +46,7 @@ pub async fn reload(config_file: &Path) -> Result<Reloaded, NodeError> {
     match stream.call(&Request::Reload { program }).await {
         Ok(Response::Reloaded(reloaded)) => Ok(reloaded),
         Ok(Response::Failed(why)) => Err(NodeError::Reload(why)),
-        Ok(Response::Close(_) | Response::Tasks(_)) | Err(_) => {
+        Ok(Response::Close(_) | Response::Review { .. } | Response::Tasks(_)) | Err(_) => {
             Err(NodeError::Reload("the node ended during the reload; see its log".to_owned()))
         }
     }

@@ -48,7 +48,7 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     let (urgent, ordinary) = urgent::start_runtimes()?;
     let lasting = urgent::start_relay_runtime()?;
     let ended = lasting.block_on(async { cancel_on_signal() })?;
-    let result = ordinary.block_on(run_node(loaded, credentials, lasting.handle(), ended));
+    let result = ordinary.block_on(run_node(config_file, loaded, credentials, lasting.handle(), ended));
     ordinary.shutdown_timeout(RUNTIME_END_TIMEOUT);
     urgent.shutdown_timeout(RUNTIME_END_TIMEOUT);
     // The node's listeners have closed with its tasks, so a successor can start.
@@ -75,6 +75,7 @@ fn raise_descriptor_limit(loaded: &HostConfig) {
 
 /// Runs a node from start-up to shutdown. After a reload, it returns the work that remains for the runtime `lasting`.
 async fn run_node(
+    config_file: &Path,
     loaded: HostConfig,
     credentials: TlsCredentials,
     lasting: &Handle,
@@ -153,7 +154,7 @@ async fn run_node(
         published: Arc::default(),
         node,
     });
-    let order = run_until_stopped(loaded, recovery, &shared, listeners, &ended).await?;
+    let order = run_until_stopped(config_file, loaded, recovery, &shared, listeners, &ended).await?;
     Ok(order.map(|order| Predecessor::succeed(&shared, data, order, lasting, ended).boxed_local()))
 }
 

@@ -5,6 +5,7 @@ pub(crate) mod announcing;
 pub(crate) mod dynamic_upstreams;
 pub(crate) mod file_roots;
 pub(crate) mod media;
+pub(crate) mod moved_calls;
 pub(crate) mod passive;
 pub(crate) mod redis;
 pub(crate) mod restarting;

@@ -13,16 +13,19 @@ use super::run_seed::SimulationRun;
 use super::seeded_bug::SeededBug;
 use super::world::disk::SimDisk;
 use super::world::node::Node;
+use super::world::operators::operate;
 use crate::clock::{MS, TrueTime, nanos};
-use crate::runtime::Executor;
+use crate::runtime::{Executor, spawn};
 use kinds::ClusterFault;
 use obstacles::Obstacle;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 use twinsite_announce::StoredAnnouncement;
+use twinsite_controller::OperatorAction;
 use twinsite_model::spec::SiteSpec;
-use twinsite_model::{Format, NodeId};
+use twinsite_model::{Format, MoveKind, MoveRequest, MoveTarget, NodeId};
 use twinsite_rooms::StoreDownReason;
 
 /// Maximum sync time of a slow disk. It exceeds the voters' lease.
@@ -269,17 +272,38 @@ impl SimulationRun {
     }
 
     /// Blocks external clients from a host, or from all hosts of a site.
-    fn obstruct(&mut self, node: usize, obstacle: Obstacle) {
-        let hosts = if obstacle == Obstacle::Unreached {
-            let site = self.some_site();
-            self.nodes_of(&site)
-        } else {
-            vec![node]
+    pub(super) fn obstruct(&mut self, node: usize, obstacle: Obstacle) {
+        let hosts = match obstacle {
+            Obstacle::Unreached => {
+                let site = self.some_site();
+                self.nodes_of(&site)
+            }
+            Obstacle::AddressRejected => self.switch_over_within_site(),
+            _ => vec![node],
         };
         for node in hosts {
             self.nodes[node].kernel.obstruct(Some(obstacle));
             self.undo_later(node, FaultRepair::Serve, 4_000 * MS);
         }
+    }
+
+    /// Requests a move of the first address to another host at its site. Returns the hosts of that site.
+    fn switch_over_within_site(&mut self) -> Vec<usize> {
+        let (spec, leader) = (Arc::clone(&self.plan.spec), self.some_leader());
+        let ip = spec.floating_ips[0].name.clone();
+        let (Some(owner), Some((_, controller, process))) = (self.reached_node(&ip), leader) else {
+            return Vec::new();
+        };
+        let (site, kind) = (&spec.nodes[owner].site, MoveKind::Switchover);
+        let request = MoveRequest {
+            ip,
+            kind,
+            to: MoveTarget::Site(site.clone()),
+            overrides: Vec::new(),
+            closes: false,
+        };
+        drop(spawn(process, async move { drop(operate(&controller, OperatorAction::Move(request)).await) }));
+        spec.site(site).map(|site| self.nodes_of(site)).unwrap_or_default()
     }
 
     fn touch_file(&mut self) {

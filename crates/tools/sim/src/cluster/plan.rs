@@ -295,6 +295,11 @@ impl Plan {
                     NetworkConditions { delay_min: 8 * MS, delay_max: 11 * MS, lost: 0, doubled: 0 };
                 plan
             }
+            // The back-off covers owners that clients do not reach, but not those that never hold the address.
+            SeededBug::Rule(DisabledRule::FailedOwnersForgotten) => {
+                let lasting = Some(ClusterFault::Obstacle(Obstacle::AddressRejected));
+                Self { lasting, ..plan }.without_random_failures()
+            }
             // A call must still be under way when its node falls silent.
             SeededBug::Rule(DisabledRule::ProviderCallNotAwaited) => {
                 Arc::make_mut(&mut plan.spec).timing.provider_call =

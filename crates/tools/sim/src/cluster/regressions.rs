@@ -170,6 +170,18 @@ fn a_port_that_closes_at_all_hosts_moves_nothing() {
     }
 }
 
+#[test]
+fn an_address_leaves_a_site_whose_hosts_cannot_hold_it() {
+    check(Plan::fixed(&[1, 2, 3, 4, 5]), |cluster| {
+        let first = cluster.wait_for_service(10_000 * MS);
+        cluster.run_with_requests(Executor::now() + 3_000 * MS);
+        cluster.obstruct(first, Obstacle::AddressRejected);
+        cluster.wait_for("the move", 1_000 * MS, |cluster| cluster.is_moving(first));
+        let last = cluster.wait_for_service(10_000 * MS);
+        assert_ne!(cluster.plan.spec.nodes[last].site, cluster.plan.spec.nodes[first].site);
+    });
+}
+
 /// The second owner fails too, so the address waits for the first one's back-off. The liveness rule checks the whole time.
 #[test]
 fn an_address_returns_when_the_back_off_ends() {

@@ -85,14 +85,7 @@ impl SeededBug {
 
     /// Whether the bug can only appear when external clients cannot reach a running owner.
     pub(super) const fn is_about_hidden_owners(self) -> bool {
-        matches!(
-            self,
-            Self::Rule(
-                DisabledRule::SilenceMovesNothing
-                    | DisabledRule::FailedOwnersForgotten
-                    | DisabledRule::UnableOwnerStays
-            )
-        )
+        matches!(self, Self::Rule(DisabledRule::SilenceMovesNothing | DisabledRule::UnableOwnerStays))
     }
 
     /// Returns all seeded bugs available in this build.

@@ -121,6 +121,7 @@ impl Year {
                     kind: MoveKind::Switchover,
                     to: MoveTarget::Best,
                     overrides: Vec::new(),
+                    closes: false,
                 };
                 self.operate(event, OperatorAction::Move(request));
             }

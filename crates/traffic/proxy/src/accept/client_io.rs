@@ -34,6 +34,8 @@ pub(crate) struct ClientTimeouts {
     /// Whether the protocol is HTTP/2, where incoming bytes need not start a request head. A connection
     /// without requests then keeps the idle timeout.
     is_framed: AtomicBool,
+    /// Whether the last request has got the head of a response that is no upgrade.
+    has_response: AtomicBool,
     /// Whether the proxy has sent anything.
     has_written: AtomicBool,
     /// Time at which writes began to block, in milliseconds since `born`; [`FLOWING`] if they do not block.
@@ -65,6 +67,7 @@ impl ClientTimeouts {
             since: AtomicU64::new(KIND_HEAD),
             requests: AtomicU32::new(0),
             is_framed: AtomicBool::new(false),
+            has_response: AtomicBool::new(false),
             has_written: AtomicBool::new(false),
             stalled_since: AtomicU64::new(FLOWING),
             stall: AtomicU64::new(idle.as_millis() as u64),
@@ -81,7 +84,18 @@ impl ClientTimeouts {
     /// Records that a complete request head has arrived.
     pub(crate) fn busy(&self, at: Instant) {
         self.requests.fetch_add(1, Ordering::Relaxed);
+        self.has_response.store(false, Ordering::Relaxed);
         self.set(KIND_BUSY, at.saturating_duration_since(self.born));
+    }
+
+    /// Records that the head of a response is final, and is no upgrade.
+    pub(crate) fn begin_response(&self) {
+        self.has_response.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a response is running whose head can no longer ask the client to reconnect.
+    pub(crate) fn is_responding(&self) -> bool {
+        self.since.load(Ordering::Relaxed) & 3 == KIND_BUSY && self.has_response.load(Ordering::Relaxed)
     }
 
     /// Records that a response has been sent.

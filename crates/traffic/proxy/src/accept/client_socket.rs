@@ -60,6 +60,11 @@ impl ClientSocket {
         Ok(open.stream.peer_addr().is_ok())
     }
 
+    /// Calls `call` with the socket if it is open. The connection neither reads nor writes meanwhile.
+    pub fn with_socket<T>(&self, call: impl FnOnce(BorrowedFd<'_>) -> T) -> Option<T> {
+        self.0.lock().as_ref().map(|open| call(open.stream.as_fd()))
+    }
+
     /// Resets the connection, so that its next read or write fails.
     pub fn abort(&self) {
         if let Some(open) = &*self.0.lock() {

@@ -203,7 +203,8 @@ async fn drive<C: Future>(
                 }
             }
             Event::Phase(Phase::Kept) => {
-                if leaves == ShutdownPolicy::WhenDraining || waiting.is_idle() {
+                // A later response asks for the close itself. hyper's shutdown would spoil an upgrade.
+                if leaves == ShutdownPolicy::WhenDraining || waiting.is_idle() || waiting.is_responding() {
                     leave(connection.as_mut());
                 }
             }

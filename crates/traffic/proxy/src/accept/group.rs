@@ -52,7 +52,7 @@ pub(crate) enum Phase {
     Open,
     /// Finishing running requests. Existing tunnels are closed one by one over this time, if there is one.
     Draining(Option<Duration>),
-    /// The connections outlive the address or the node. Requests and tunnels continue, and idle connections close.
+    /// The connections outlive the address or the node. Requests and tunnels continue, and no connection gets a further request.
     Kept,
     /// Closing now.
     Closed(CloseMode),

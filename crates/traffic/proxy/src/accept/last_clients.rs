@@ -14,6 +14,8 @@ pub struct OwnNetworks {
     pub cluster: BTreeSet<IpAddr>,
     /// The networks that this host reaches without a router.
     pub segments: Vec<Cidr>,
+    /// The segments that only this host reaches, such as those of its containers.
+    pub inner: Vec<Cidr>,
 }
 
 /// Time since the newest client connected to each port of a floating IP.
@@ -44,6 +46,11 @@ struct Arrivals {
 impl LastClients {
     pub(crate) fn set_networks(&self, networks: OwnNetworks) {
         self.clients().networks = networks;
+    }
+
+    /// Whether no other host could send to this client.
+    pub(crate) fn is_inner(&self, client: IpAddr) -> bool {
+        self.clients().networks.inner.iter().any(|network| network.contains(client.to_canonical()))
     }
 
     /// Records a connection whose handshake has completed.
@@ -86,7 +93,11 @@ mod tests {
     fn clients_are_told_from_the_cluster_and_by_their_distance() {
         let (clients, ip) = (LastClients::default(), FloatingIpName::new("public").unwrap());
         let cluster = ["10.1.0.1".parse().unwrap()].into();
-        clients.set_networks(OwnNetworks { cluster, segments: vec!["192.0.2.0/24".parse().unwrap()] });
+        clients.set_networks(OwnNetworks {
+            cluster,
+            segments: vec!["192.0.2.0/24".parse().unwrap()],
+            inner: Vec::new(),
+        });
         clients.note(&ip, 443, "::ffff:10.1.0.1".parse().unwrap());
         clients.note(&ip, 80, "192.0.2.7".parse().unwrap());
         clients.note(&ip, 8080, "198.51.100.7".parse().unwrap());

@@ -2,6 +2,7 @@
 
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
@@ -15,6 +16,8 @@ pub(crate) enum CloseReason {
     RoomMoved,
     /// The instance announces a new media address, and connected clients would keep the old one.
     AnnouncedChanged,
+    /// The client's forwarded media has not followed a move.
+    MediaStranded,
 }
 
 /// A one-shot signal that closes one tunnel.
@@ -67,18 +70,28 @@ impl RoomTunnels {
     }
 }
 
+/// One tunnel of a room.
+#[derive(Debug, Clone)]
+pub struct RoomTunnel {
+    pub upstream: UpstreamName,
+    /// `None` for the tunnel of a former process.
+    pub client: Option<IpAddr>,
+    pub opened: Instant,
+    close_signal: Arc<CloseSignal>,
+}
+
+impl RoomTunnel {
+    /// Makes the client reconnect, because its media is lost.
+    pub fn end_stranded(&self) {
+        self.close_signal.send(CloseReason::MediaStranded);
+    }
+}
+
 /// Tunnels by room, so that a change to a room visits only its own tunnels.
 #[derive(Debug, Default)]
 pub(crate) struct LiveRooms {
-    rooms: Mutex<BTreeMap<RoomKey, BTreeMap<u64, TunnelEntry>>>,
+    rooms: Mutex<BTreeMap<RoomKey, BTreeMap<u64, RoomTunnel>>>,
     next: AtomicU64,
-}
-
-#[derive(Debug)]
-struct TunnelEntry {
-    opened: Instant,
-    upstream: UpstreamName,
-    close_signal: Arc<CloseSignal>,
 }
 
 /// Registers a tunnel in its room until dropped.
@@ -91,10 +104,16 @@ pub(crate) struct LiveRoom {
 }
 
 impl LiveRooms {
-    pub(crate) fn register(self: &Arc<Self>, room: RoomKey, upstream: &UpstreamName) -> LiveRoom {
+    pub(crate) fn register(
+        self: &Arc<Self>,
+        room: RoomKey,
+        upstream: &UpstreamName,
+        client: Option<IpAddr>,
+    ) -> LiveRoom {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let close_signal = Arc::<CloseSignal>::default();
-        let tunnel = TunnelEntry {
+        let tunnel = RoomTunnel {
+            client,
             opened: Instant::now(),
             upstream: upstream.clone(),
             close_signal: Arc::clone(&close_signal),
@@ -110,9 +129,13 @@ impl LiveRooms {
         tunnels.map(|(room, tunnel)| (room, tunnel.upstream.clone())).collect()
     }
 
+    pub(crate) fn tunnels(&self) -> Vec<RoomTunnel> {
+        self.rooms().values().flat_map(BTreeMap::values).cloned().collect()
+    }
+
     /// The upstream of the room's newest tunnel that still has a client.
     pub(crate) fn upstream_of(&self, room: RoomKey) -> Option<UpstreamName> {
-        let in_use = |tunnel: &&TunnelEntry| {
+        let in_use = |tunnel: &&RoomTunnel| {
             !tunnel.close_signal.is_sent() && !tunnel.close_signal.client_left.load(Ordering::Relaxed)
         };
         Some(self.rooms().get(&room)?.values().rfind(in_use)?.upstream.clone())
@@ -142,7 +165,7 @@ impl LiveRooms {
         there.filter(|tunnels| !tunnels.is_empty()).map(RoomTunnels).collect()
     }
 
-    fn rooms(&self) -> MutexGuard<'_, BTreeMap<RoomKey, BTreeMap<u64, TunnelEntry>>> {
+    fn rooms(&self) -> MutexGuard<'_, BTreeMap<RoomKey, BTreeMap<u64, RoomTunnel>>> {
         self.rooms.lock()
     }
 }
@@ -169,8 +192,11 @@ mod tests {
         let (here, there) = (name("here"), name("there"));
         let (room, other) = (RoomKey([1; 16]), RoomKey([2; 16]));
         let rooms = Arc::new(LiveRooms::default());
-        let (left, met, apart) =
-            (rooms.register(room, &here), rooms.register(room, &there), rooms.register(other, &here));
+        let (left, met, apart) = (
+            rooms.register(room, &here, None),
+            rooms.register(room, &there, None),
+            rooms.register(other, &here, None),
+        );
         rooms.moved(room, &there);
         let close_reason = |tunnel: &LiveRoom| tunnel.close_signal.why.get().copied();
         assert_eq!([&left, &met, &apart].map(close_reason), [Some(CloseReason::RoomMoved), None, None]);
@@ -186,12 +212,15 @@ mod tests {
         let (changed, other) = (name("changed"), name("other"));
         let (one, two) = (RoomKey([1; 16]), RoomKey([2; 16]));
         let rooms = Arc::new(LiveRooms::default());
-        let before =
-            [rooms.register(one, &changed), rooms.register(one, &changed), rooms.register(two, &changed)];
-        let elsewhere = rooms.register(two, &other);
+        let before = [
+            rooms.register(one, &changed, None),
+            rooms.register(one, &changed, None),
+            rooms.register(two, &changed, None),
+        ];
+        let elsewhere = rooms.register(two, &other, None);
         let concerned = rooms.at(&changed);
         assert_eq!(concerned.len(), 2, "room by room");
-        let after = rooms.register(one, &changed);
+        let after = rooms.register(one, &changed, None);
         concerned.into_iter().for_each(RoomTunnels::end);
         for tunnel in &before {
             assert_eq!(tunnel.close_signal.wait().await, CloseReason::AnnouncedChanged);

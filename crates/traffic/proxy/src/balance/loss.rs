@@ -36,13 +36,23 @@ impl LossDetector {
         }
     }
 
+    /// Returns the time since a tunnel last received data.
+    pub(crate) fn silence(&self, now: Duration) -> Duration {
+        now.saturating_sub(Duration::from_millis(self.last_byte.load(Ordering::Relaxed)))
+    }
+
+    /// Takes the verdict of this node's present process, after a reload.
+    pub(crate) fn set_lost(&self, is_lost: bool) {
+        self.lost.store(is_lost, Ordering::Relaxed);
+    }
+
     /// Re-evaluates the upstream. Without probe results it is not lost.
     pub(crate) fn review(&self, probes: Option<Reachability>) {
         self.review_at(coarse_now(), probes);
     }
 
     fn review_at(&self, now: Duration, probes: Option<Reachability>) {
-        let on_tunnels = now.saturating_sub(Duration::from_millis(self.last_byte.load(Ordering::Relaxed)));
+        let on_tunnels = self.silence(now);
         let lost = probes.is_some_and(|probes| probes.gone || probes.silence.min(on_tunnels) >= SILENCE_MAX);
         self.lost.store(lost, Ordering::Relaxed);
     }

@@ -21,7 +21,7 @@ const DRAIN_POLL: Duration = Duration::from_millis(10);
 pub(super) struct AddressGroups {
     /// The connections that a handover takes.
     pub(super) keepable: Arc<Group>,
-    /// Rejected clients, and clients on this host. They close when the address leaves.
+    /// Rejected clients, and clients on this host or in its containers. They close when the address leaves.
     transient: Arc<Group>,
 }
 
@@ -49,7 +49,7 @@ impl Proxy {
         else {
             return;
         };
-        let is_remote = server.ip() != client.ip();
+        let is_remote = server.ip() != client.ip() && !self.inner.clients.is_inner(client.ip());
         let (group, counted) = self.join_group(&authority, is_remote && !permit.is_for_rejection());
         let open = self.inner.connections.track((client, server.port()), &group);
         core.give(AcceptedConnection { stream, ends, scheme, group, counted, permit, open });

@@ -4,10 +4,12 @@ use super::Proxy;
 use super::floating::{CLOSE_TIMEOUT, close_groups};
 use crate::accept::client_socket::FloatingSocket;
 use crate::accept::group::{CloseMode, ConnectionCounts, Group, Phase};
-use crate::balance::live_rooms::LiveRoom;
+use crate::balance::live_rooms::{LiveRoom, RoomTunnel};
 use crate::route::table::UpstreamGuard;
+use crate::runtime::timers::coarse_now;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use twinsite_model::{FloatingIpName, RoomKey, UpstreamName};
 
@@ -116,10 +118,42 @@ impl Proxy {
         places
     }
 
+    /// Returns the tunnels of all rooms.
+    pub fn room_tunnels(&self) -> Vec<RoomTunnel> {
+        self.inner.live.tunnels()
+    }
+
+    /// Returns the number of running requests that a move of any floating IP would keep or close.
+    pub fn floating_requests(&self) -> u32 {
+        self.floating().groups.values().map(|groups| groups.keepable.load().requests).sum()
+    }
+
+    /// Returns the upstreams with a request or a tunnel, each with the time since a tunnel last got data from it.
+    pub fn upstream_silences(&self) -> Vec<(UpstreamName, Duration)> {
+        let table = self.inner.table.load();
+        let used = table.upstreams.iter().filter(|upstream| upstream.load.open.load(Ordering::Relaxed) > 0);
+        used.map(|upstream| (upstream.name.clone(), upstream.load.loss.silence(coarse_now()))).collect()
+    }
+
+    /// Counts the data that an earlier process has got from an upstream. Returns whether that upstream is lost or removed.
+    pub fn adopt_activity(&self, name: &UpstreamName, silence: Duration) -> bool {
+        self.inner.table.load().upstream(name).is_none_or(|upstream| {
+            upstream.load.loss.received(coarse_now().saturating_sub(silence));
+            upstream.load.is_lost()
+        })
+    }
+
+    /// Takes the successor's verdict on all upstreams. The quiet streams of a lost one end.
+    pub fn set_lost(&self, lost: &[UpstreamName]) {
+        for upstream in self.inner.table.load().upstreams.iter() {
+            upstream.load.loss.set_lost(lost.contains(&upstream.name));
+        }
+    }
+
     /// Counts a tunnel of an earlier process. Returns `None` if its upstream is unknown.
     pub fn adopt_tunnel(&self, (name, room): &TunnelPlace) -> Option<AdoptedTunnel> {
         let upstream = self.inner.table.load().upstream(name)?.load.open(true);
-        Some(AdoptedTunnel { upstream, room: room.map(|room| self.inner.live.register(room, name)) })
+        Some(AdoptedTunnel { upstream, room: room.map(|room| self.inner.live.register(room, name, None)) })
     }
 
     /// Closes a room's tunnels to an upstream, or without a room all of them.

@@ -78,6 +78,7 @@ impl ResponseFinalizer {
         self.record(Outcome::of_status(status));
         let switches = status == StatusCode::SWITCHING_PROTOCOLS;
         if !switches {
+            self.context.waiting.begin_response();
             if let Some((place, values)) = self.edits
                 && let Some(edits) = &table.routes[place].response_edits
             {

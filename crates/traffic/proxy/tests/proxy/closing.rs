@@ -126,6 +126,59 @@ async fn a_kept_connection_answers_one_more_request_or_closes_later() {
     }
 }
 
+/// A former process has old routes and no rooms.
+#[tokio::test]
+async fn a_response_that_spans_a_reload_is_the_last_on_its_connection() {
+    let finish = Arc::new(Notify::new());
+    let finished = Arc::clone(&finish);
+    let slow = scripted(move |mut stream: TcpStream| {
+        let finished = Arc::clone(&finished);
+        async move {
+            read_until(&mut stream, b"\r\n\r\n").await;
+            stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nfirst").await.unwrap();
+            finished.notified().await;
+            stream.write_all(b"last").await.unwrap();
+        }
+    });
+    let bench = TestProxy::new(&[("one", slow.await)]).await;
+    let mut client = TcpStream::connect(bench.own).await.unwrap();
+    client.write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+    read_until(&mut client, b"first").await;
+    bench.proxy.retire().await;
+    finish.notify_one();
+    let mut rest = String::new();
+    timeout(SOON, client.read_to_string(&mut rest)).await.unwrap().unwrap();
+    assert_eq!(rest, "last");
+}
+
+#[tokio::test]
+async fn the_data_of_a_former_process_shows_that_a_late_upstream_lives() {
+    let mut bench = TestProxy::new(&[("one", upstream("one").await)]).await;
+    assert!(!bench.proxy.adopt_activity(&name("one"), Duration::ZERO));
+    bench.judge_late("one");
+    assert!(!bench.proxy.adopt_activity(&name("one"), Duration::ZERO));
+    bench.judge("one", Verdict::Unhealthy);
+    assert!(bench.proxy.adopt_activity(&name("one"), Duration::ZERO), "its host is gone");
+}
+
+#[tokio::test]
+async fn a_client_in_a_container_of_the_host_is_not_kept() {
+    let bench = TestProxy::new(&[("one", upstream("one").await)]).await;
+    let inner = vec!["127.0.0.3/32".parse().unwrap()];
+    bench.proxy.set_networks(twinsite_proxy::OwnNetworks { inner, ..Default::default() });
+    let mut clients = Vec::new();
+    for host in [2, 3] {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, host], 0).into()).unwrap();
+        let mut client = socket.connect(bench.floating).await.unwrap();
+        client.write_all(b"HEAD /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+        read_until(&mut client, b"\r\n\r\n").await;
+        clients.push(client);
+    }
+    let kept: Vec<_> = bench.proxy.unbound_sockets(&public()).iter().map(|it| it.client).collect();
+    assert_eq!(kept, [clients[0].local_addr().unwrap()]);
+}
+
 #[tokio::test]
 async fn a_drain_applies_to_an_address_without_connections() {
     let bench = TestProxy::new(&[("one", upstream("one").await)]).await;

@@ -107,7 +107,7 @@ async fn only_the_failures_of_real_clients_are_a_fault() {
         let mut proxy = with_routes(&upstreams, routes).await;
         proxy.enable_tls(&[&certificate]).await;
         let cluster = is_node.then_some(proxy.own.ip()).into_iter().collect();
-        proxy.proxy.set_networks(twinsite_proxy::OwnNetworks { cluster, segments: Vec::new() });
+        proxy.proxy.set_networks(twinsite_proxy::OwnNetworks { cluster, ..Default::default() });
         proxies.push((proxy, None));
     }
     let (mut clients, mut rounds_left) = (JoinSet::new(), 4);

@@ -72,9 +72,15 @@ async fn a_quiet_event_stream_ends_only_with_its_upstream_or_the_timeout_of_its_
     };
     let (mut kept, mut lost) = (open(usual.own).await, open(losing.own).await);
     losing.judge("one", Verdict::Unhealthy);
+    let former = TestProxy::new(&[("one", upstream)]).await;
+    let mut carried = open(former.own).await;
+    let used: Vec<_> = former.proxy.upstream_silences().into_iter().map(|(name, _)| name).collect();
+    former.proxy.set_lost(&used);
     assert!(ask(strict.own, &get("/web/")).await.ends_with("first\r\n"));
     read_until(&mut kept, b"second").await;
-    timeout(SOON, lost.read_to_end(&mut Vec::new())).await.unwrap().unwrap();
+    for stream in [&mut lost, &mut carried] {
+        timeout(SOON, stream.read_to_end(&mut Vec::new())).await.unwrap().unwrap();
+    }
 }
 
 #[tokio::test]

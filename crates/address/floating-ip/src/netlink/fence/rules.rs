@@ -72,6 +72,7 @@ pub(crate) const IPV6_DESTINATION: PacketField = PacketField { base: NETWORK_HEA
 /// The same for UDP and TCP.
 pub(crate) const SOURCE_PORT: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 0, length: 2 };
 pub(crate) const DESTINATION_PORT: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 2, length: 2 };
+pub(crate) const TCP_FLAGS: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 13, length: 1 };
 /// RFC 8489, section 5, after a UDP header.
 pub(crate) const STUN_TYPE: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 8, length: 2 };
 pub(crate) const STUN_COOKIE: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 12, length: 4 };

@@ -46,6 +46,7 @@ pub(crate) const FRA_TABLE: u16 = 15;
 pub(crate) const FRA_OIFNAME: u16 = 17;
 const FRA_PAD: u16 = 18;
 const FRA_PROTOCOL: u16 = 21;
+const RTPROT_KERNEL: u8 = 2;
 pub(crate) const NDA_DST: u16 = 1;
 const NDA_CACHEINFO: u16 = 3;
 const NDA_FLAGS_EXT: u16 = 15;
@@ -65,6 +66,13 @@ pub(crate) struct RawMessage {
 impl RawMessage {
     pub(crate) fn new(kind: u16, header: &dyn Emitable) -> Self {
         Self { kind, payload: Vec::new() }.append(header)
+    }
+
+    /// Begins the request to add or delete a routing rule. systemd-networkd deletes foreign rules, except the kernel's.
+    pub(crate) fn own_rule(kind: u16, header: &RuleHeader) -> Self {
+        let message = Self::new(kind, header);
+        // Without a protocol, a deletion also finds the rule of an earlier version.
+        if kind == RTM_NEWRULE { message.with_bytes(FRA_PROTOCOL, vec![RTPROT_KERNEL]) } else { message }
     }
 
     pub(crate) fn with_number(self, attribute: u16, number: u32) -> Self {

@@ -19,7 +19,8 @@
 //! The segments go through a raw socket with a supplied header. They thus use the kernel's routes and
 //! neighbours, and the rules drop them while the address is blocked.
 
-use crate::connection::ConnectionTuple;
+use crate::connection::{ConnectionTuple, Flow};
+use crate::netlink::connection_tracking::ConnectionTracker;
 use crate::netlink::inspect::open_connections::open_connections;
 use crate::netlink::kernel::socket::is_errno;
 use rustix::io::Errno;
@@ -70,11 +71,13 @@ pub(crate) struct TickleSender {
     left: Vec<ConnectionTuple>,
     deferred: BTreeSet<ConnectionTuple>,
     socket: Option<Socket>,
+    tracker: ConnectionTracker,
 }
 
 impl TickleSender {
     pub(crate) fn new(address: IpAddr, orphans: StaleConnections) -> Self {
-        Self { address, orphans, begun: 0, left: Vec::new(), deferred: BTreeSet::new(), socket: None }
+        let (left, deferred, tracker) = Default::default();
+        Self { address, orphans, begun: 0, left, deferred, socket: None, tracker }
     }
 
     /// Sends the next batch if one is due. `since` is the time since unblocking. `may` is checked immediately
@@ -135,6 +138,7 @@ impl TickleSender {
     fn send(&mut self, socket: &Socket, may: &dyn Fn() -> bool) {
         for _ in 0..TURN_MAX {
             let Some(connection) = self.left.last() else { return };
+            self.tracker.track(Flow { address: self.address, tuple: *connection });
             for numbers in NUMBERS {
                 if !may() {
                     return;

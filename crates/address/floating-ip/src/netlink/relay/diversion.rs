@@ -1,35 +1,26 @@
 //! The nftables table that diverts the clients' packets of kept connections to a relay's device.
-//!
-//! The table belongs to this process. `nft flush ruleset` spares it, and the kernel removes it when the process ends.
 
 use super::routes::{gateway, mark};
+use super::table::OwnedTable;
 use crate::connection::Flow;
-use crate::netlink::fence::rule_set::RuleSet;
 use crate::netlink::fence::rules::{
     DESTINATION_PORT, IPV4_DESTINATION, IPV4_SOURCE, IPV6_DESTINATION, IPV6_SOURCE, NF_DROP, SOURCE_PORT,
     TYPE_IPV4, TYPE_IPV6, accept_on_relay, equals, load_into, meta, verdict,
 };
-use crate::netlink::kernel::nftables::{self, Change};
 use crate::netlink::neighbours::tickle::octets;
-use netlink_packet_core::{DefaultNla, NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL};
+use netlink_packet_core::{DefaultNla, NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::nftables::{
-    ChainAttribute, ChainMessage, DataAttribute, Expressions, Hook, Immediate, InetHookNumber, ListAttribute,
-    Lookup, Meta, MetaKey, NfTablesMessage, Register, RuleAttribute, RuleMessage, SetAttribute,
-    SetElementAttribute, SetElementList, SetElementMessage, SetMessage, TableAttribute, TableFlags, Verdict,
+    DataAttribute, Expressions, Immediate, ListAttribute, Lookup, Meta, MetaKey, NfTablesMessage, Register,
+    SetAttribute, SetElementAttribute, SetElementList, SetElementMessage, SetMessage, Verdict,
 };
-use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::Arc;
 
 const SET: &str = "kept";
-const CHAIN: &str = "divert";
-/// Ahead of connection tracking, and of the host's own filters.
-const PRIORITY: i32 = -350;
 /// The fence waits for each transaction, so they are short.
 const TRANSACTION_FLOWS_MAX: usize = 256;
-const IPPROTO_TCP: u8 = 6;
+pub(super) const IPPROTO_TCP: u8 = 6;
 /// `nft`'s number for the type of a port, and the bits of each type in a concatenation.
 const TYPE_PORT: u32 = 13;
 const TYPE_BITS: u32 = 6;
@@ -39,37 +30,18 @@ const NFTA_DUP_SREG_DEV: u16 = 2;
 
 /// The table of one address family.
 pub(super) struct Diversion {
-    family: NetfilterProtoFamily,
-    table: String,
-    /// The elements of the set. Every transaction must have an effect; see [`RuleSet::commit`].
+    table: OwnedTable,
+    /// The elements of the set. The fence counts transactions, so each one must have an effect.
     flows: BTreeSet<Flow>,
-    rule_set: Arc<Mutex<RuleSet>>,
 }
 
 impl Diversion {
     pub(super) fn install(device: &str, index: u32, is_ipv6: bool) -> io::Result<Self> {
         let family = if is_ipv6 { NetfilterProtoFamily::IPv6 } else { NetfilterProtoFamily::IPv4 };
-        let rule_set = RuleSet::of_this_namespace()?;
-        let this = Self { family, table: device.to_owned(), flows: BTreeSet::new(), rule_set };
-        let mut table = nftables::named(device);
-        table.attributes.push(TableAttribute::Flags(TableFlags::Owner));
-        let changes = vec![
-            (family, NfTablesMessage::NewTable(table), NLM_F_CREATE | NLM_F_EXCL),
-            this.new_set(is_ipv6),
-            this.new_chain(),
-            this.new_rule(set_mark(index, mark(device))),
-            this.new_rule(accept_on_relay(MetaKey::Iifname)),
-            this.new_rule(divert(index, is_ipv6)),
-        ];
-        this.rule_set.lock().commit(changes)?;
-        Ok(this)
-    }
-
-    pub(super) fn remove(self) {
-        let delete = NfTablesMessage::DeleteTable(nftables::named(&self.table));
-        if let Err(error) = self.rule_set.lock().commit(vec![(self.family, delete, 0)]) {
-            tracing::warn!(%error, "removing the relay's table failed");
-        }
+        let rules =
+            [set_mark(index, mark(device)), accept_on_relay(MetaKey::Iifname), divert(index, is_ipv6)];
+        let table = OwnedTable::create(family, device, Some(new_set(device, is_ipv6)), rules)?;
+        Ok(Self { table, flows: BTreeSet::new() })
     }
 
     /// Adds connections to the set, or removes them.
@@ -85,17 +57,16 @@ impl Diversion {
                 ListAttribute::Element(vec![SetElementAttribute::Key(DataAttribute::Value(key(flow)))])
             };
             let attributes = vec![
-                SetElementList::Table(self.table.clone()),
+                SetElementList::Table(self.table.name()),
                 SetElementList::Set(SET.to_owned()),
                 SetElementList::Elements(flows.iter().map(element).collect()),
             ];
             let message = SetElementMessage { attributes };
-            let change = if is_diverted {
-                (self.family, NfTablesMessage::NewSetElement(message), NLM_F_CREATE | NLM_F_EXCL)
+            if is_diverted {
+                self.table.change(NfTablesMessage::NewSetElement(message), NLM_F_CREATE | NLM_F_EXCL)?;
             } else {
-                (self.family, NfTablesMessage::DeleteSetElement(message), 0)
-            };
-            self.rule_set.lock().commit(vec![change])?;
+                self.table.change(NfTablesMessage::DeleteSetElement(message), 0)?;
+            }
             for flow in flows {
                 if is_diverted {
                     self.flows.insert(*flow)
@@ -106,41 +77,20 @@ impl Diversion {
         }
         Ok(())
     }
+}
 
-    fn new_set(&self, is_ipv6: bool) -> Change {
-        let (address, length) = if is_ipv6 { (TYPE_IPV6, 40) } else { (TYPE_IPV4, 16) };
-        let key_type =
-            [address, TYPE_PORT, address, TYPE_PORT].into_iter().fold(0, |all, next| all << TYPE_BITS | next);
-        let attributes = vec![
-            SetAttribute::Table(self.table.clone()),
-            SetAttribute::Name(SET.to_owned()),
-            SetAttribute::KeyType(key_type),
-            SetAttribute::KeyLen(length),
-            SetAttribute::Id(1),
-        ];
-        (self.family, NfTablesMessage::NewSet(SetMessage { attributes }), NLM_F_CREATE)
-    }
-
-    fn new_chain(&self) -> Change {
-        let hook =
-            vec![Hook::Number(InetHookNumber::PreRouting.into()), Hook::Priority(PRIORITY.cast_unsigned())];
-        let attributes = vec![
-            ChainAttribute::Table(self.table.clone()),
-            ChainAttribute::Name(CHAIN.to_owned()),
-            ChainAttribute::Hook(hook),
-            ChainAttribute::Type("filter".to_owned()),
-        ];
-        (self.family, NfTablesMessage::NewChain(ChainMessage { attributes }), NLM_F_CREATE)
-    }
-
-    fn new_rule(&self, expressions: Vec<Expressions>) -> Change {
-        let attributes = vec![
-            RuleAttribute::Table(self.table.clone()),
-            RuleAttribute::Chain(CHAIN.to_owned()),
-            RuleAttribute::Expressions(expressions.into_iter().map(ListAttribute::from).collect()),
-        ];
-        (self.family, NfTablesMessage::NewRule(RuleMessage { attributes }), NLM_F_CREATE | NLM_F_APPEND)
-    }
+fn new_set(table: &str, is_ipv6: bool) -> NfTablesMessage {
+    let (address, length) = if is_ipv6 { (TYPE_IPV6, 40) } else { (TYPE_IPV4, 16) };
+    let key_type =
+        [address, TYPE_PORT, address, TYPE_PORT].into_iter().fold(0, |all, next| all << TYPE_BITS | next);
+    let attributes = vec![
+        SetAttribute::Table(table.to_owned()),
+        SetAttribute::Name(SET.to_owned()),
+        SetAttribute::KeyType(key_type),
+        SetAttribute::KeyLen(length),
+        SetAttribute::Id(1),
+    ];
+    NfTablesMessage::NewSet(SetMessage { attributes })
 }
 
 /// Each part of a concatenation is padded to four bytes.

@@ -22,7 +22,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 const RULE_PRIORITY: u32 = 10;
 /// Each device has two tables from here on, below those of `reply_routes.rs`.
 const FIRST_TABLE: u32 = 0x3f00_0000;
-/// Replies are at most this large. That fits every IPv6 path and nearly every IPv4 path, so ICMP needs no relay.
+/// Replies are at most this large, which fits every IPv6 path. IPv4 routers may fragment them, so ICMP needs no relay.
 const REPLY_MTU: u32 = 1_280;
 /// A diverted packet may have any size.
 const DEVICE_MTU: u32 = 65_535;
@@ -40,6 +40,7 @@ const AF_INET: u16 = 2;
 const IFLA_INET_CONF: u16 = 1;
 const IPV4_DEVCONF_RP_FILTER: u16 = 8;
 const LOOSE: u32 = 2;
+const RTAX_LOCK: u16 = 1;
 const RTAX_MTU: u16 = 2;
 
 /// Returns the next hop of diverted packets. It only selects their route.
@@ -65,9 +66,11 @@ pub(super) fn add(name: &str, index: u32, is_ipv6: bool) -> io::Result<()> {
         route(RTM_NEWROUTE, header, table, destination).with_number(RTA_OIF, index)
     };
     let (all, next_hop) = (Selector::default(), Selector::network(gateway, host_prefix(gateway)));
+    // A locked MTU clears the flag "don't fragment".
+    let metrics = [(RTAX_MTU, REPLY_MTU), (RTAX_LOCK, 1 << RTAX_MTU)];
+    let metrics = metrics.map(|(kind, value)| attribute(kind, value.to_ne_bytes().to_vec())).concat();
     let routes = [
-        through_device(outgoing, RouteType::Unicast, RouteScope::Link, all)
-            .with_bytes(RTA_METRICS, attribute(RTAX_MTU, REPLY_MTU.to_ne_bytes().to_vec())),
+        through_device(outgoing, RouteType::Unicast, RouteScope::Link, all).with_bytes(RTA_METRICS, metrics),
         through_device(outgoing, RouteType::Unicast, RouteScope::Link, next_hop),
         // The floating IP is on no interface of a former owner.
         through_device(incoming, RouteType::Local, RouteScope::Host, all),
@@ -100,7 +103,7 @@ fn rules(kind: u16, name: &str, is_ipv6: bool) -> [RawMessage; 3] {
         RuleHeader { family: family(gateway(is_ipv6)), action: RuleAction::ToTable, ..RuleHeader::default() };
     let [outgoing, incoming] = tables(name);
     let rule = |selector, device, table| {
-        RawMessage::new(kind, &header)
+        RawMessage::own_rule(kind, &header)
             .with_bytes(selector, format!("{device}\0").into_bytes())
             .with_number(FRA_PRIORITY, RULE_PRIORITY)
             .with_number(FRA_TABLE, table)

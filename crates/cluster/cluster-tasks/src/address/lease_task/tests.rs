@@ -70,7 +70,8 @@ impl LeaseFixture {
             stop.clone(),
         );
         let assigned_driver = watch::Sender::new(Some(Arc::clone(ip_driver) as Arc<dyn FloatingIpDriver>));
-        let identity = LeaseIdentity { ip: lead.ip(), node: me, incarnation: INCARNATION };
+        let identity =
+            LeaseIdentity { ip: lead.ip(), node: me, incarnation: INCARNATION, is_reloading: Arc::default() };
         let agent = LeaseTask::new(
             identity,
             lead.raft.clone(),

@@ -29,6 +29,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
                     kind: MoveKind::Forced { attested: true },
                     to: MoveTarget::Best,
                     overrides: Vec::new(),
+                    closes: false,
                 }),
             };
             if let Ok(Err(refusal)) = self.controller_task.operator(request).await {

@@ -79,7 +79,7 @@ fn removal_question(name: &str, remains: &NodeRemains) -> Option<String> {
 /// Switches an address over to another node, so that removing its owner interrupts no client. This is best effort: a refused
 /// move does not block the removal.
 async fn move_away(client: &Client, ip: &str) {
-    let wanted = v1::Move { floating_ip: ip.to_owned(), to: None, overrides: Vec::new(), plan_only: false };
+    let wanted = v1::Move { floating_ip: ip.to_owned(), ..v1::Move::default() };
     let Ok(MoveReceipt { operation: Some(operation), .. }) =
         client.move_ip(MoveKind::Switchover, wanted).await
     else {

@@ -1,14 +1,14 @@
 //! Arguments of `twinsite lab`.
 
 use crate::commands::arguments::{ProfileArgument, duration};
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use std::ffi::OsString;
 use twinsite_drill::scenario::network_fault::LossPercent;
 use twinsite_drill::scenario::network_fault::NetworkFault;
 use twinsite_lab::persistent_lab::LabName;
 use twinsite_lab::process::ProgramCommand;
 use twinsite_model::SiteName;
-use twinsite_model::spec::HumanDuration;
+use twinsite_model::spec::{AnnounceMode, HumanDuration};
 
 /// `lab`.
 #[derive(Debug, Subcommand)]
@@ -90,6 +90,9 @@ pub struct UpArguments {
     /// Number of meeting instances at each of the two sites
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=8))]
     pub instances_per_site: u8,
+    /// Media address of the meeting instances; only with `site` does a switchover close no WebSocket
+    #[arg(long, value_enum, default_value_t = AnnounceArgument::Floating)]
+    pub announce: AnnounceArgument,
     /// Use IPv6 instead of IPv4
     #[arg(long)]
     pub ipv6: bool,
@@ -120,6 +123,24 @@ pub struct UpArguments {
     /// Run as the lab's background supervisor (used by `lab up`)
     #[arg(long, hide = true)]
     pub detached: bool,
+}
+
+/// The key `announce` on the command line.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum AnnounceArgument {
+    /// The site's own address
+    Site,
+    /// The floating IP, while the site has it
+    Floating,
+}
+
+impl From<AnnounceArgument> for AnnounceMode {
+    fn from(announce: AnnounceArgument) -> Self {
+        match announce {
+            AnnounceArgument::Site => Self::Site,
+            AnnounceArgument::Floating => Self::Floating,
+        }
+    }
 }
 
 /// `lab shell`.

@@ -253,6 +253,7 @@ fn run_lab(
         nodes_per_site: arguments.nodes_per_site,
         instances_per_site: arguments.instances_per_site,
         family: if arguments.ipv6 { Family::Ipv6 } else { Family::Ipv4 },
+        announce: arguments.announce.into(),
         https: arguments.https,
         managed_redis: arguments.managed_redis,
         ..ClusterShape::default()

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use twinsite_api::client::MoveReceipt;
 use twinsite_api::v1::r#move::To;
 use twinsite_api::{Client, v1};
-use twinsite_model::{FloatingIpName, MoveKind, OperationId};
+use twinsite_model::{FloatingIpName, Format, MoveKind, OperationId};
 
 /// Polling interval for a running move.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -21,13 +21,20 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 const FOLLOW_MAX: Duration = Duration::from_mins(10);
 
 /// `twinsite switchover` and `twinsite failover`.
-pub(crate) async fn run(kind: MoveKind, arguments: &MoveArguments) -> Result<Exit, CliError> {
+pub(crate) async fn run(kind: MoveKind, arguments: &MoveArguments, close: bool) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
+    // An older node would ignore the field, and keep the connections.
+    if close && client.state().await?.state.is_some_and(|state| state.format < Format::EXCLUSIONS.0) {
+        return Err(CliError::Usage(
+            "--close needs version 0.17.0 on every node; upgrade them, or use `twinsite failover`, which closes too".to_owned(),
+        ));
+    }
     let wanted = v1::Move {
         floating_ip: arguments.ip.as_ref().map(ToString::to_string).unwrap_or_default(),
         to: destination(&client, arguments.to.as_deref()).await?,
         overrides: arguments.overrides.clone(),
         plan_only: arguments.plan,
+        close,
     };
     let begun = client.move_ip(kind, wanted).await?;
     if let Some(plan) = &begun.plan {
@@ -130,7 +137,10 @@ fn show_plan(plan: &v1::Plan, json: bool) -> Result<Exit, CliError> {
             "predicted_from_moves": plan.predicted_from_moves,
             "rooms": plan.rooms,
             "tunnels": plan.tunnels,
+            "streams": plan.streams,
             "keeps_connections": plan.keeps_connections,
+            "stranded_tunnels": plan.stranded_tunnels,
+            "failed_relays": plan.failed_relays,
             "moves_media": plan.moves_media,
             "carried_connections": plan.carried_connections,
         }))?;
@@ -177,15 +187,7 @@ pub(crate) fn plan_text(plan: &v1::Plan) -> String {
         twinsite_api::view::prediction_basis(plan.predicted_from_moves)
     ));
     if let (Some(rooms), Some(tunnels)) = (plan.rooms, plan.tunnels) {
-        let places = if rooms > 0 { format!(" in {rooms} rooms") } else { String::new() };
-        if plan.keeps_connections {
-            let owner = &plan.from_name;
-            lines.push(format!("  people    {tunnels} connections{places} would stay open; {owner} carries them until they end"));
-            lines.extend((rooms > 0 && plan.moves_media).then(|| FORWARDED_CALL_EFFECT.to_owned()));
-        } else {
-            lines.push(format!("  people    {tunnels} connections{places} would reconnect"));
-            lines.extend(CALL_EFFECTS.iter().filter(|_| rooms > 0).map(ToString::to_string));
-        }
+        lines.extend(effects_on_people(plan, rooms, tunnels.saturating_add(plan.streams)));
     }
     for (node, count) in plan.carried_connections.iter().collect::<std::collections::BTreeMap<_, _>>() {
         lines.push(format!("  kept      {node} {}", twinsite_api::view::carrying(*count)));
@@ -194,4 +196,31 @@ pub(crate) fn plan_text(plan: &v1::Plan) -> String {
         lines.push(format!("  REFUSED   {}", plan.refusal));
     }
     lines.join("\n")
+}
+
+fn effects_on_people(plan: &v1::Plan, rooms: u32, connections: u32) -> Vec<String> {
+    let places = if rooms > 0 { format!(" in {rooms} rooms") } else { String::new() };
+    let (mut lines, stranded) = (Vec::new(), plan.stranded_tunnels);
+    if plan.keeps_connections {
+        let (kept, owner) = (connections.saturating_sub(stranded), &plan.from_name);
+        lines.push(format!(
+            "  people    {kept} connections{places} would stay open; {owner} carries them until they end"
+        ));
+        if stranded > 0 {
+            lines.push(format!(
+                "  people    {stranded} connections would reconnect, because their media may not follow, as with Firefox"
+            ));
+        } else if rooms > 0 && plan.moves_media {
+            lines.push(FORWARDED_CALL_EFFECT.to_owned());
+        }
+    } else if plan.failed_relays.is_empty() {
+        lines.push(format!("  people    {connections} connections{places} would reconnect"));
+    } else {
+        let failed = plan.failed_relays.join(" and ");
+        lines.push(format!("  people    {connections} connections{places} would reconnect, unless the relay of {failed} works again"));
+        lines.push("            they would first stall for about 5 s; `--close` avoids that".to_owned());
+    }
+    let reconnects_calls = rooms > 0 && (stranded > 0 || !plan.keeps_connections);
+    lines.extend(CALL_EFFECTS.iter().filter(|_| reconnects_calls).map(ToString::to_string));
+    lines
 }

@@ -14,9 +14,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_cluster_tasks::record_success;
-use twinsite_floating_ip::{ReplyRoute, installed_rules, remove_rules, route_replies};
-use twinsite_model::FloatingIpName;
+use twinsite_floating_ip::{ReplyRoute, installed_rules, remove_routed, remove_rules, route_replies};
 use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::{ClusterSpec, FloatingIpName};
 use twinsite_node_config::checksum_file;
 use twinsite_node_config::config::NodeConfig;
 
@@ -43,6 +43,8 @@ pub(crate) struct NetworkReconciler {
     /// The floating IPs that may have rules or routes.
     managed: AddressSet,
     recorded: AddressSet,
+    /// The routed addresses that this process has served.
+    served: BTreeSet<FloatingIpName>,
     /// The last error, kept so that it is logged only once.
     error: Option<String>,
 }
@@ -50,8 +52,8 @@ pub(crate) struct NetworkReconciler {
 impl NetworkReconciler {
     pub(crate) fn new(config: NodeConfig) -> Self {
         let recorded = read_record(&config.data).unwrap_or_default();
-        let (wanted, routes) = Default::default();
-        Self { config, wanted, routes, managed: recorded.clone(), recorded, error: None }
+        let (wanted, routes, served) = Default::default();
+        Self { config, wanted, routes, served, managed: recorded.clone(), recorded, error: None }
     }
 
     /// Reconciles. Never returns.
@@ -66,6 +68,7 @@ impl NetworkReconciler {
                     // A removed node may never receive the specification without it.
                     self.configure(eligible_ips(spec, shared.node.me).filter(|_| !is_removed));
                 }
+                self.remove_excluded(spec, &shared);
                 self.managed.extend(installed_rules());
                 if is_new && !self.managed.is_empty() || self.has_work() {
                     let work = move || {
@@ -78,6 +81,22 @@ impl NetworkReconciler {
             }
             record_success();
             tokio::time::sleep(RECONCILE_EVERY).await;
+        }
+    }
+
+    /// Removes a routed address once its `sites` exclude this node, and its route has left. The kernel would otherwise
+    /// refuse this host's own connections to it.
+    fn remove_excluded(&mut self, spec: &ClusterSpec, shared: &NodeShared) {
+        for ip in &spec.floating_ips {
+            let Some(interface) = self.config.permanent_interface(ip) else { continue };
+            if shared.node.ip_driver.of(&ip.name).is_some() {
+                self.served.insert(ip.name.clone());
+            } else if spec.candidates(ip).all(|node| node.id != shared.node.me)
+                && self.served.remove(&ip.name)
+                && let Err(error) = remove_routed(ip.address, &interface)
+            {
+                tracing::warn!(ip = %ip.name, %error, "removing the address failed; run `ip address delete`");
+            }
         }
     }
 

@@ -60,9 +60,16 @@ impl HostNetwork for KernelNetwork {
             };
             let cluster =
                 spec.nodes.iter().flat_map(of_node).chain(spec.floating_ips.iter().map(|ip| ip.address));
-            let segments = networks.iter().map(|(_, network)| *network).collect();
-            self.traffic.networks =
-                OwnNetworks { cluster: cluster.chain(addresses.iter().copied()).collect(), segments };
+            let mut cluster: BTreeSet<_> = cluster.collect();
+            let segments: Vec<_> = networks.iter().map(|(_, network)| *network).collect();
+            // The cluster's addresses include the one with which this host reaches distant clients.
+            let inner = segments
+                .iter()
+                .filter(|it| !cluster.iter().any(|address| it.contains(*address)))
+                .copied()
+                .collect();
+            cluster.extend(&addresses);
+            self.traffic.networks = OwnNetworks { cluster, segments, inner };
             proxy.set_networks(self.traffic.networks.clone());
         }
         HostSurvey { addresses, is_busy: self.load.is_busy() }

@@ -1,5 +1,6 @@
 //! This process's relay of kept connections. It has its own thread, which outlives the node after a reload.
 
+mod calls;
 mod clients;
 mod dialer;
 mod kernel;
@@ -13,7 +14,7 @@ use dialer::{PeerDialer, prefer_latency};
 use kernel::{HostKernel, ProxySockets};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -21,9 +22,10 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 use twinsite_cluster_tasks::{ClientTraffic, Relay, RelayKernel, Supervisor, can_keep, record_success};
 use twinsite_consensus::TokioRuntime;
-use twinsite_floating_ip::{IceCheckReader, boot_now};
+use twinsite_controller::FaultKind;
+use twinsite_floating_ip::{HandshakeHold, IceCheckReader, boot_now};
 use twinsite_membership::{CheckedStream, credential};
-use twinsite_model::{ClusterSpec, NodeId};
+use twinsite_model::{ClusterSpec, FloatingIpName, NodeId, Reason, State};
 use twinsite_node_config::config::HostConfig;
 use twinsite_node_config::live_credentials::LiveCredentials;
 use twinsite_proxy::Proxy;
@@ -40,6 +42,8 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for new links after a renewal. The caller waits 1.5 s for the whole installation.
 const RENEWAL_TIMEOUT: Duration = Duration::from_millis(800);
 const FLUSH_POLL: Duration = Duration::from_millis(10);
+/// The longest time for which new clients wait for the listeners of a successor.
+const HOLD_MAX: Duration = Duration::from_secs(15);
 
 /// Clones share the relay.
 #[derive(Clone)]
@@ -55,6 +59,9 @@ pub(crate) struct HostRelay {
     pub(crate) credentials: LiveCredentials,
     /// Cancelled when routed addresses must stop accepting new connections.
     pub(crate) closing: CancellationToken,
+    /// Set while new clients of routed addresses wait for a successor.
+    hold: Arc<Mutex<Option<HandshakeHold>>>,
+    me: NodeId,
     spec: Arc<ArcSwap<ClusterSpec>>,
     runtime: Handle,
 }
@@ -63,6 +70,17 @@ pub(crate) struct HostRelay {
 pub fn relayed_addresses(loaded: &HostConfig) -> impl Iterator<Item = IpAddr> {
     let ips = loaded.spec.floating_ips.iter().filter(|_| !loaded.node.keep_connections.0.is_zero());
     ips.filter(|ip| can_keep(ip) && may_hold(loaded, ip)).map(|ip| ip.address)
+}
+
+/// Returns the addresses that `switchover --close` has moved to another node.
+pub(in crate::tasks) fn closed_addresses(state: &State, me: NodeId) -> Vec<FloatingIpName> {
+    let closed = state.floating_ips.iter().filter(|(ip, entry)| {
+        let owner = entry.owner.as_ref().filter(|owner| owner.node != me && entry.operation.is_none());
+        owner
+            .and_then(|owner| state.move_to(ip, owner))
+            .is_some_and(|made| made.reason == Reason::OperatorClose)
+    });
+    closed.map(|(ip, _)| ip.clone()).collect()
 }
 
 impl HostRelay {
@@ -113,6 +131,8 @@ impl HostRelay {
             predecessors: Arc::default(),
             credentials,
             closing: CancellationToken::new(),
+            hold: Arc::default(),
+            me: loaded.me.id,
             spec,
             runtime: runtime.clone(),
         }
@@ -169,14 +189,46 @@ impl HostRelay {
         let _late = tokio::time::timeout(RENEWAL_TIMEOUT, renewed).await;
     }
 
-    /// Closes the kept connections that exceed the time limit, unless their address is back here. Never returns.
-    pub(in crate::tasks) async fn enforce_limit(self, shared: Arc<NodeShared>) {
+    /// Makes new clients of the routed addresses wait, until [`Self::end_hold`] has found a successor's listeners.
+    fn hold_handshakes(&self) {
+        let spec = self.spec.load();
+        let routed = spec.floating_ips.iter().filter(|ip| ip.provider.is_routed() && can_keep(ip));
+        let own = routed.filter(|ip| spec.candidates(ip).any(|node| node.id == self.me));
+        let ports: Vec<_> =
+            own.flat_map(|ip| ip.ports.iter().map(|port| SocketAddr::new(ip.address, *port))).collect();
+        if !ports.is_empty() {
+            let warn = |error: &std::io::Error| tracing::warn!(%error, "new clients are refused until the reload ends");
+            *self.hold.lock() = HandshakeHold::begin(ports).inspect_err(warn).ok();
+        }
+    }
+
+    /// Lets new clients in as soon as the successor listens. This process's listeners must have closed.
+    pub(in crate::tasks) async fn end_hold(&self) {
+        let Some(hold) = self.hold.lock().take() else { return };
+        let listens = async {
+            while !hold.is_over() {
+                tokio::time::sleep(FLUSH_POLL).await;
+            }
+        };
+        let _late = tokio::time::timeout(HOLD_MAX, listens).await;
+    }
+
+    /// Reports the relay's fault, and closes the kept connections that must end: by an operator's order, or at the time
+    /// limit while their address is elsewhere. Never returns.
+    pub(in crate::tasks) async fn review(self, shared: Arc<NodeShared>) {
         loop {
             tokio::time::sleep(LIMIT_INTERVAL).await;
             self.proxy.close_kept_idle(IDLE_GRACE);
             let state = shared.node.raft.state();
             let is_here = |ip: &_| state.owner(ip).is_some_and(|owner| owner.node == shared.node.me);
-            self.proxy.close_kept(|ip, age| age > self.limit && !ip.is_some_and(is_here)).await;
+            let closed = closed_addresses(&state, self.me);
+            let is_closed = |ip: &_| closed.contains(ip);
+            self.proxy
+                .close_kept(|ip, age| {
+                    ip.is_some_and(is_closed) || age > self.limit && !ip.is_some_and(is_here)
+                })
+                .await;
+            shared.node.faults.set(FaultKind::Relay, self.relay.fault().map(str::to_owned));
             record_success();
         }
     }

@@ -200,7 +200,10 @@ pub(crate) fn plan(state: &State, plan: &Plan) -> v1::Plan {
         predicted_from_moves: plan.predicted_outage.moves,
         rooms: plan.rooms,
         tunnels: plan.tunnels,
+        streams: plan.streams,
         keeps_connections: plan.keeps_connections,
+        stranded_tunnels: plan.stranded_tunnels,
+        failed_relays: plan.failed_relays.iter().map(|node| name(Some(*node))).collect(),
         carried_connections: plan.carriers.iter().map(|(node, count)| (name(Some(*node)), *count)).collect(),
     }
 }

@@ -28,6 +28,9 @@ pub(crate) const fn consequence(alarm: &Alarm) -> &'static str {
         Alarm::NodeDegraded { kind: FaultKind::Overload, .. } => {
             "The clients that use the most are rejected first."
         }
+        Alarm::NodeDegraded { kind: FaultKind::Relay, .. } => {
+            "A planned move to or from that node may stall clients for seconds, unless it has `--close`."
+        }
         Alarm::NodeDegraded { .. } => {
             "That node may fail some clients, and is the last choice in a failover."
         }

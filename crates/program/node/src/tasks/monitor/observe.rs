@@ -96,6 +96,8 @@ fn proxy_facts(host: &HostRelay) -> ProxyFacts {
     ProxyFacts {
         rooms: host.proxy.live_rooms().iter().map(|(room, _)| *room).collect(),
         tunnels: host.proxy.load().tunnels,
+        streams: host.proxy.floating_requests(),
+        stranded_tunnels: u32::try_from(host.stranded_tunnels(|_| true).len()).unwrap_or(u32::MAX),
         carried: host.carried(),
         relays: host.is_enabled(),
         is_full: host.proxy.is_nearly_full(),

@@ -2,12 +2,13 @@
 
 use super::protocol::{ControlStream, Request, Response};
 use super::server::ReloadOrder;
-use super::{Reloaded, successor};
+use super::{Reloaded, hangup, successor};
 use crate::error::NodeError;
 use crate::tasks::address::guardian_handle::{GuardianHandle, GuardianTimeouts};
 use crate::tasks::address::relay::HostRelay;
 use crate::tasks::exclusions::follow_stored;
 use crate::tasks::shared::NodeShared;
+use futures_util::future::join;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -15,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use twinsite_model::{Incarnation, NodeId, State};
 use twinsite_node_config::known_spec::KnownSpec;
 use twinsite_node_config::service_manager;
-use twinsite_proxy::{Proxy, RoomTunnels};
+use twinsite_proxy::RoomTunnels;
 
 /// Interval of the reports to the successor.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
@@ -32,6 +33,7 @@ pub(in crate::tasks) struct Predecessor {
     guarded: Option<Incarnation>,
     data: PathBuf,
     program: PathBuf,
+    is_stand_in: bool,
 }
 
 impl Predecessor {
@@ -44,47 +46,53 @@ impl Predecessor {
         ended: CancellationToken,
     ) -> impl Future<Output = Result<(), NodeError>> + use<> {
         if let Some(host) = &shared.relay {
-            close_rooms_without_media(&host.proxy, &state, shared.node.me);
+            close_calls_without_media(host, &state, shared.node.me);
         }
         let caller = {
             let _entered = runtime.enter();
             caller.register_here().ok()
         };
         let guarded = shared.guard.as_ref().map(|_| shared.node.incarnation);
-        let this = Self { host: shared.relay.clone(), guarded, data, program };
+        let this = Self {
+            host: shared.relay.clone(),
+            guarded,
+            data,
+            program,
+            is_stand_in: hangup::needs_stand_in(),
+        };
         async move {
             tokio::spawn(stay_guarded(this.data.clone(), this.guarded));
             if let Some(credentials) = this.host.as_ref().map(|host| host.credentials.clone()) {
                 tokio::spawn(follow_stored(this.data.clone(), credentials.membership().clone()));
                 tokio::spawn(credentials.follow_files_every(CERTIFICATE_INTERVAL, ended.clone()));
             }
-            let result = ended.run_until_cancelled(this.run(caller)).await;
-            if let Some(host) = &this.host {
-                host.close_all().await;
-            }
-            result.unwrap_or(Ok(()))
+            let start = async {
+                match ended.run_until_cancelled(this.start_with_pings(caller)).await {
+                    Some(Ok(())) if this.is_stand_in => hangup::stand_in(&this.data, &ended).await,
+                    result => result.unwrap_or(Ok(())),
+                }
+            };
+            let carry = async {
+                if let Some(host) = &this.host {
+                    ended.run_until_cancelled(join(this.carry(host), host.end_hold())).await;
+                    host.close_all().await;
+                }
+            };
+            join(start, carry).await.0
         }
     }
 
-    async fn run(&self, caller: Option<ControlStream>) -> Result<(), NodeError> {
+    async fn start_with_pings(&self, caller: Option<ControlStream>) -> Result<(), NodeError> {
         let pings = tokio::spawn(service_manager::send_watchdog_pings());
-        let carry = async {
-            if let Some(host) = &self.host {
-                self.carry(host).await;
-            }
-        };
-        let start = async {
-            let started = self.start_successor(caller).await;
-            pings.abort();
-            started
-        };
-        tokio::join!(start, carry).0
+        let started = self.start_successor(caller).await;
+        pings.abort();
+        started
     }
 
     /// Starts the new program, or else this one again.
     async fn start_successor(&self, mut caller: Option<ControlStream>) -> Result<(), NodeError> {
         let start = async |program: &Path| {
-            let started = successor::start(program, &self.data).await;
+            let started = successor::start(program, &self.data, self.is_stand_in).await;
             match &started {
                 Ok(pid) => service_manager::pass_on(*pid),
                 Err(error) => {
@@ -152,27 +160,43 @@ impl Predecessor {
         };
         let tunnels =
             host.proxy.tunnel_places().into_iter().map(|(place, count)| (place.into(), count)).collect();
-        if let Response::Close(places) =
-            node.call(&Request::Carrying { connections: self.connections(), tunnels }).await.ok()?
+        let silences = Some(host.proxy.upstream_silences());
+        let places = match node
+            .call(&Request::Carrying { connections: self.connections(), tunnels, silences })
+            .await
+            .ok()?
         {
-            for place in places {
-                host.proxy.close_tunnels(&place.into());
+            Response::Close(places) => places,
+            Response::Review { close, lost, closed } => {
+                host.proxy.set_lost(&lost);
+                host.proxy.close_kept(|ip, _| ip.is_some_and(|ip| closed.contains(ip))).await;
+                close
             }
+            _ => Vec::new(),
+        };
+        for place in places {
+            host.proxy.close_tunnels(&place.into());
         }
         Some(node)
     }
 }
 
-/// Reconnects the rooms whose media went to a released address. No process learns of their new announcement in time.
-fn close_rooms_without_media(proxy: &Proxy, state: &State, me: NodeId) {
-    let Some(spec) = state.spec.as_ref().filter(|spec| !spec.media.forward) else { return };
+/// Reconnects the participants whose media does not follow a released address. No process learns of its move in time.
+/// A routed address stays at this host.
+fn close_calls_without_media(host: &HostRelay, state: &State, me: NodeId) {
+    let Some(spec) = &state.spec else { return };
     let owned =
         spec.floating_ips.iter().filter(|ip| state.owner(&ip.name).is_some_and(|owner| owner.node == me));
-    let released: Vec<_> = owned.map(|ip| Some(ip.address)).collect();
-    for upstream in
-        spec.upstreams.iter().filter(|it| released.contains(&state.expected_announcement(&it.site)))
-    {
-        proxy.rooms_at(&upstream.name).into_iter().for_each(RoomTunnels::end);
+    for ip in owned.filter(|ip| !ip.provider.is_routed()) {
+        if spec.media.forward {
+            host.reconnect_stranded(ip.address, |_| spec.candidates(ip).any(|node| node.id != me));
+            continue;
+        }
+        for upstream in
+            spec.upstreams.iter().filter(|it| state.expected_announcement(&it.site) == Some(ip.address))
+        {
+            host.proxy.rooms_at(&upstream.name).into_iter().for_each(RoomTunnels::end);
+        }
     }
 }
 

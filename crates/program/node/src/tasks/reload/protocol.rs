@@ -6,10 +6,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use twinsite_cluster_tasks::TaskStatus;
-use twinsite_model::{RoomKey, UpstreamName};
+use twinsite_model::{FloatingIpName, RoomKey, UpstreamName};
 use twinsite_proxy::TunnelPlace;
 
 /// Enough for 100,000 rooms.
@@ -25,6 +26,9 @@ pub(super) enum Request {
     Carrying {
         connections: u32,
         tunnels: Vec<(Place, u32)>,
+        /// Each upstream in use, with the time since a tunnel last got data from it. Versions before 0.17.0 omit it.
+        #[serde(default)]
+        silences: Option<Vec<(UpstreamName, Duration)>>,
     },
     Tasks,
 }
@@ -35,7 +39,15 @@ pub(super) enum Response {
     Reloaded(Reloaded),
     /// The problem, its effect and the remedy.
     Failed(String),
+    /// The response to a report without `silences`.
     Close(Vec<Place>),
+    /// The node's decisions, which the earlier process cannot make without the agreed state.
+    Review {
+        close: Vec<Place>,
+        lost: Vec<UpstreamName>,
+        /// The addresses whose kept connections must close.
+        closed: Vec<FloatingIpName>,
+    },
     Tasks(Vec<TaskStatus>),
 }
 

@@ -1,7 +1,8 @@
 //! The running node's side of the control socket: admits a reload, lists the tasks, and adopts the tunnels of earlier processes.
 
+use super::container;
 use super::protocol::{ControlStream, Place, Request, Response, socket_path};
-use crate::tasks::address::relay::HostRelay;
+use crate::tasks::address::relay::{HostRelay, closed_addresses};
 use crate::tasks::shared::NodeShared;
 use std::collections::BTreeMap;
 use std::fs::Permissions;
@@ -80,12 +81,21 @@ async fn respond(
                 }
             }
             Request::Tasks => Response::Tasks(shared.node.supervisor.tasks()),
-            Request::Carrying { connections, tunnels } => {
+            Request::Carrying { connections, tunnels, silences } => {
                 let Some(host) = &shared.relay else { return };
                 host.predecessors.lock().insert(pid, connections);
                 // A starting node has an outdated state, in which an upstream may be missing.
                 let is_current = shared.node.quorum.is_known::<TokioRuntime>(&timing(&shared.node.raft));
-                Response::Close(if is_current { adopt(host, &mut adopted, tunnels) } else { Vec::new() })
+                let close = if is_current { adopt(host, &mut adopted, tunnels) } else { Vec::new() };
+                match silences.filter(|_| is_current) {
+                    None => Response::Close(close),
+                    Some(mut silences) => {
+                        silences.retain(|(upstream, silence)| host.proxy.adopt_activity(upstream, *silence));
+                        let lost = silences.into_iter().map(|(upstream, _)| upstream).collect();
+                        let closed = closed_addresses(&shared.node.raft.state(), shared.node.me);
+                        Response::Review { close, lost, closed }
+                    }
+                }
             }
         };
         if stream.send(&response).await.is_err() {
@@ -119,9 +129,9 @@ fn adopt(
 
 /// Checks that this host can reload without harm, and hands the connections to the relay.
 async fn admit(shared: &NodeShared) -> Result<Arc<State>, String> {
-    if std::process::id() == 1 {
+    if container::ends_with_this_process() {
         return Err(
-            "the node is the first process of its container, which ends with it; replace the container"
+            "the node runs in a container without a service manager, which would end with the former process; switch over, and replace the container"
                 .to_owned(),
         );
     }

@@ -73,7 +73,7 @@ impl SimulationRun {
     ) -> Excuse {
         let operation = state.and_then(|state| state.floating_ips.get(&ip.name)?.operation.as_ref());
         let by_operator = state.is_some_and(|state| state.pause.is_some())
-            || operation.is_some_and(|it| it.reason == Reason::Operator);
+            || operation.is_some_and(|it| it.reason.is_manual());
         let excuse = Excuse { by_operator, ..Excuse::default() };
         let Some(holder) = holder else { return excuse };
         let Some(obstacle) = self.nodes[holder].kernel.obstacle().filter(|obstacle| obstacle.silences())

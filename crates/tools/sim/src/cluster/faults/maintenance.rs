@@ -14,6 +14,7 @@ use crate::runtime::{Executor, spawn};
 use crate::violation::Rule;
 use std::sync::Arc;
 use std::time::Duration;
+use twinsite_cluster_tasks::relay_timeout;
 use twinsite_controller::OperatorAction;
 use twinsite_model::spec::{PolicySpec, ProviderKind};
 use twinsite_model::{
@@ -68,7 +69,7 @@ pub(crate) fn execute(run: &Run) -> Option<SeedReport> {
             let (net, provider) = (cluster.net.clone(), cluster.provider.clone());
             let lag = draw_lag(&mut cluster);
             cluster.clients = Some(Clients::new(&cluster.plan.spec, net, provider, lag, binds_nothing));
-            let timeout = nanos(cluster.plan.spec.timing().lease.max(Duration::from_secs(1)));
+            let timeout = nanos(relay_timeout(&cluster.plan.spec.timing()));
             let patience = timeout + 10 * (cluster.plan.network_conditions.delay_max + nanos(lag)) + 300 * MS;
             cluster.found();
             let mut run = MaintenanceRun { cluster, stopped: None, patience, was_slow: false };
@@ -172,7 +173,7 @@ impl MaintenanceRun {
     fn request_switchover(&mut self, ip: &FloatingIpName) {
         let Some((_, controller, process)) = self.cluster.some_leader() else { return };
         let (kind, to) = (MoveKind::Switchover, MoveTarget::Best);
-        let request = MoveRequest { ip: ip.clone(), kind, to, overrides: Vec::new() };
+        let request = MoveRequest { ip: ip.clone(), kind, to, overrides: Vec::new(), closes: false };
         self.cluster.note(|| format!("a person wants {request:?}"));
         drop(spawn(process, async move { drop(operate(&controller, OperatorAction::Move(request)).await) }));
     }

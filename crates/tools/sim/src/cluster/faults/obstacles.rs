@@ -20,6 +20,8 @@ pub(crate) enum Obstacle {
     PortInUse,
     /// The host does not have the interface that the specification names.
     NoInterface,
+    /// The kernel rejects the address, although the node's own checks find no problem.
+    AddressRejected,
     /// The public interface has no carrier.
     NoCarrier,
     /// The host has lost its default route.
@@ -69,6 +71,7 @@ impl Obstacle {
             Self::CertificateEnded => "certificates that ended",
             Self::PortInUse => "service ports in use by others",
             Self::NoInterface => "interfaces that were missing",
+            Self::AddressRejected => "addresses that a kernel rejected",
             Self::NoCarrier => "lost carriers",
             Self::NoRoute => "lost default routes",
             Self::GatewayDrops => "hosts that the router dropped",
@@ -88,7 +91,7 @@ impl Obstacle {
     pub(crate) const fn silences(self) -> bool {
         !self.is_harmless()
             && !self.is_load()
-            && !matches!(self, Self::PortInUse | Self::NoInterface | Self::BlackHole)
+            && !matches!(self, Self::PortInUse | Self::NoInterface | Self::AddressRejected | Self::BlackHole)
     }
 
     /// Whether clients cause it. They would follow the address.
@@ -147,6 +150,9 @@ impl Obstacle {
         let address = ([203, 0, 113, 10], 443).into();
         match self {
             Self::PortInUse => Some(AddressProviderError::Held(address)),
+            Self::AddressRejected => {
+                Some(AddressProviderError::Refused { address, why: "no memory".to_owned() })
+            }
             Self::NoInterface => Some(AddressProviderError::Interface {
                 ip: address.ip(),
                 interface: "enp3s0".to_owned(),

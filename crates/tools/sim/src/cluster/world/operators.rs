@@ -81,7 +81,7 @@ impl SimulationRun {
                     MoveTarget::Node(self.nodes[self.random.usize(..self.nodes.len())].id)
                 };
                 let overrides = SafetyRule::ALL.into_iter().filter(|_| self.random.u32(..8) == 0).collect();
-                OperatorAction::Move(MoveRequest { ip, kind, to, overrides })
+                OperatorAction::Move(MoveRequest { ip, kind, to, overrides, closes: false })
             }
             6 => {
                 self.liveness.restart(Executor::now());

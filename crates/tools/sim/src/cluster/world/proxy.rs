@@ -75,7 +75,7 @@ impl ClientConnections for SimProxy {
         ready(()).boxed()
     }
 
-    fn stop_accepting_routed(&self) {
+    fn stop_accepting_routed(&self, _: bool) {
         self.sockets.iter().for_each(|process| process.retire());
     }
 

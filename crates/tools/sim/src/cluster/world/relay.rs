@@ -89,6 +89,11 @@ impl KeptSocket for Socket {
         Ok(self.is_open())
     }
 
+    /// The model's clients send all the time.
+    fn probe(&self) -> bool {
+        false
+    }
+
     fn abort(&self) {
         self.is_open.store(false, Ordering::Relaxed);
     }

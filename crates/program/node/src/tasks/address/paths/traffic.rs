@@ -91,8 +91,11 @@ mod tests {
     #[test]
     fn only_new_data_of_a_client_beyond_the_router_counts() {
         let (witness, neighbour, client) = ([198, 51, 100, 3], [192, 0, 2, 7], [198, 51, 100, 7]);
-        let networks =
-            OwnNetworks { cluster: [witness.into()].into(), segments: vec!["192.0.2.0/24".parse().unwrap()] };
+        let networks = OwnNetworks {
+            cluster: [witness.into()].into(),
+            segments: vec!["192.0.2.0/24".parse().unwrap()],
+            inner: Vec::new(),
+        };
         let (mut meter, began) = (TrafficMeter { networks, ..TrafficMeter::default() }, Instant::now());
         let local = |port| SocketAddr::from(([192, 0, 2, 10], port));
         for (now, bytes) in [(began, 10), (began + PAUSE_MIN, 20)] {

@@ -61,7 +61,10 @@ impl ClientConnections for HostRelay {
         self.close_all().boxed()
     }
 
-    fn stop_accepting_routed(&self) {
+    fn stop_accepting_routed(&self, has_successor: bool) {
+        if has_successor {
+            self.hold_handshakes();
+        }
         self.closing.cancel();
     }
 

@@ -7,7 +7,9 @@ use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use twinsite_cluster_tasks::{ClientSockets, KeptSocket, Relay, RelayKernel, record_success};
-use twinsite_floating_ip::{ConnectionTuple, Flow, IceCheck, RelayDevice, boot_now, tickle_clients};
+use twinsite_floating_ip::{
+    ConnectionTuple, Flow, IceCheck, RelayDevice, boot_now, probe_client, tickle_clients,
+};
 use twinsite_model::FloatingIpName;
 use twinsite_proxy::{ClientSocket, Proxy};
 
@@ -126,6 +128,10 @@ impl KeptSocket for ProxySocket {
 
     fn bind(&self) -> io::Result<bool> {
         self.socket.bind(|socket| self.kernel.device()?.bind(socket, self.flow))
+    }
+
+    fn probe(&self) -> bool {
+        self.socket.with_socket(probe_client) == Some(true)
     }
 
     fn abort(&self) {

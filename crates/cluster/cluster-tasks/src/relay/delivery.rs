@@ -1,0 +1,266 @@
+//! Judges whether the packets of kept connections arrive. A living link does not prove that.
+//!
+//! Silence alone is no evidence, because a client may be asleep. The carrier therefore probes quiet clients, whose kernels
+//! answer even if their programs read nothing. It gives connections up only for one of these findings:
+//!
+//! | finding | given up |
+//! |---|---|
+//! | one end repeats a segment, while the client is heard and the receiver has room | that connection |
+//! | the same, and no other client answers meanwhile | all |
+//! | probed sockets send nothing | all |
+//! | clients were heard just before the move, and none has answered since | all |
+//! | clients at several addresses have stopped together, and stay silent | all, without blaming a host |
+
+use super::packet::TcpHeader;
+use std::time::Duration;
+use twinsite_model::BootTime;
+
+/// A bare acknowledgement within this time after a socket's packet is its answer.
+const ANSWER_TIME: Duration = Duration::from_secs(2);
+/// The repetitions of a segment that show a fault, and the time over which a fault must show.
+const REPEATS_MAX: u32 = 4;
+const EVIDENCE_TIME: Duration = Duration::from_millis(2_500);
+/// Time after a move in which answers to the former owner's packets still arrive.
+const LATE_ANSWERS: Duration = Duration::from_millis(250);
+/// Time without an answer until the first probe, and until a verdict. The latter precedes a client's fifth repetition.
+const PROBE_AFTER: Duration = Duration::from_secs(2);
+const VERDICT_AFTER: Duration = Duration::from_millis(4_500);
+/// Linux answers one probe in half a second.
+const PROBE_INTERVAL: Duration = Duration::from_millis(600);
+/// The connections in one round of probes.
+pub(super) const SAMPLE: usize = 32;
+/// Silence after which all connections end, if clients at this many addresses were heard in the time before.
+/// It exceeds the time in which the cluster replaces an owner that has lost its uplink.
+const SILENCE_MAX: Duration = Duration::from_secs(12);
+const SILENT_ADDRESSES: usize = 3;
+const HEARD_LATELY: Duration = Duration::from_mins(1);
+/// Time for which acknowledged data must be followed by no fault, until the way counts as proven.
+const PROOF_TIME: Duration = Duration::from_secs(5);
+
+/// A host on the way of kept connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RelayEnd {
+    Carrier,
+    Owner,
+}
+
+/// What one end of a connection has sent.
+#[derive(Debug, Default)]
+struct Sender {
+    sent_at: Option<BootTime>,
+    acknowledged: Option<u32>,
+    is_full: bool,
+    /// The sequence number and the time of the last segment with data.
+    segment: Option<(u32, BootTime)>,
+    /// The counted repetitions of that segment, and the time of the first.
+    repeats: Option<(u32, BootTime)>,
+}
+
+impl Sender {
+    /// Records a packet. If it repeats the last segment, returns the time at which that was last sent.
+    fn record(&mut self, header: &TcpHeader, now: BootTime) -> Option<BootTime> {
+        (self.sent_at, self.is_full) = (Some(now), header.window == 0);
+        if !self.has_acknowledged(header.acknowledged) {
+            self.acknowledged = Some(header.acknowledged);
+        }
+        // Some systems probe with one byte.
+        if header.data_bytes <= 1 {
+            return None;
+        }
+        let repeated =
+            self.segment.replace((header.sequence, now)).filter(|(last, _)| *last == header.sequence);
+        self.repeats = self.repeats.filter(|_| repeated.is_some());
+        repeated.map(|(_, sent_at)| sent_at)
+    }
+
+    fn count_repeat(&mut self, now: BootTime, steady_since: BootTime) {
+        let (count, since) = self.repeats.filter(|(_, since)| *since >= steady_since).unwrap_or((0, now));
+        self.repeats = Some((count + 1, since));
+    }
+
+    fn has_acknowledged(&self, sequence: u32) -> bool {
+        self.acknowledged.is_some_and(|known| known.wrapping_sub(sequence).cast_signed() > 0)
+    }
+
+    /// If this end repeats a segment in vain, returns since when, and whether `receiver` has acknowledged it.
+    fn stall(&self, receiver: &Self) -> Option<(BootTime, bool)> {
+        let ((sequence, last), (count, since)) = (self.segment?, self.repeats?);
+        (count >= REPEATS_MAX && last.since(since) >= EVIDENCE_TIME)
+            .then(|| (since, receiver.has_acknowledged(sequence)))
+    }
+}
+
+/// The evidence about one connection.
+#[derive(Debug, Default)]
+pub(super) struct FlowDelivery {
+    socket: Sender,
+    client: Sender,
+}
+
+impl FlowDelivery {
+    /// Records a socket's packet. Returns whether it is a repetition, after which a probe must ask for the client.
+    pub(super) fn record_reply(
+        &mut self,
+        header: &TcpHeader,
+        path: &mut PathDelivery,
+        now: BootTime,
+    ) -> bool {
+        path.unsent_since = None;
+        let Some(sent_before) = self.socket.record(header, now) else { return false };
+        // No probe has followed the original.
+        let is_heard = self.socket.repeats.is_none() || self.client.sent_at >= Some(sent_before);
+        if is_heard && !self.client.is_full {
+            self.socket.count_repeat(now, path.steady_since);
+        }
+        true
+    }
+
+    pub(super) fn record_request(&mut self, header: &TcpHeader, path: &mut PathDelivery, now: BootTime) {
+        let before = self.client.acknowledged;
+        if self.client.record(header, now).is_some() && !self.socket.is_full {
+            path.repeated_at = Some(now);
+            self.client.count_repeat(now, path.steady_since);
+        }
+        let has_new_data = before.is_some() && before != self.client.acknowledged;
+        if has_new_data {
+            self.client.repeats = None;
+        }
+        let was_asked = self.socket.sent_at.is_some_and(|at| now.since(at) < ANSWER_TIME);
+        path.heard_at = Some(now);
+        if has_new_data || (was_asked && header.data_bytes == 0) {
+            path.record_answer(now, has_new_data);
+        }
+    }
+
+    /// If the connection is stuck, returns since when, and the end at which its packets are lost.
+    pub(super) fn stall(&self) -> Option<(BootTime, RelayEnd)> {
+        let end = |is_carrier| if is_carrier { RelayEnd::Carrier } else { RelayEnd::Owner };
+        let replies = self.socket.stall(&self.client).map(|(since, has_arrived)| (since, end(has_arrived)));
+        replies.or_else(|| {
+            self.client.stall(&self.socket).map(|(since, has_arrived)| (since, end(!has_arrived)))
+        })
+    }
+
+    pub(super) fn was_heard_lately(&self, now: BootTime) -> bool {
+        self.client.sent_at.is_some_and(|at| now.since(at) < HEARD_LATELY)
+    }
+}
+
+/// A conclusion about all connections of an address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Proven,
+    /// No packets pass. A silence does not show where they are lost.
+    Broken(Option<RelayEnd>),
+}
+
+/// The evidence about the way of an address's connections, since it last changed.
+#[derive(Debug, Default)]
+pub(super) struct PathDelivery {
+    moved_at: BootTime,
+    /// Time since which the link has passed packets without a break.
+    steady_since: BootTime,
+    /// Whether a client was heard just before the move, and none has answered since.
+    has_stopped_with_move: bool,
+    heard_at: Option<BootTime>,
+    answered_at: Option<BootTime>,
+    /// Time at which a client last repeated a segment.
+    repeated_at: Option<BootTime>,
+    probed_at: Option<BootTime>,
+    /// Time of the first probe after the sockets' last packet.
+    unsent_since: Option<BootTime>,
+    /// Time at which a client first acknowledged data.
+    delivered_at: Option<BootTime>,
+    is_proven: bool,
+    /// The end at which packets were lost.
+    pub(super) fault: Option<RelayEnd>,
+}
+
+impl PathDelivery {
+    /// Begins anew, because another host relays now.
+    pub(super) fn record_move(&mut self, now: BootTime) {
+        let has_stopped_with_move = self.heard_at.is_some_and(|at| now.since(at) < EVIDENCE_TIME);
+        let heard_at = self.heard_at;
+        *self = Self { moved_at: now, steady_since: now, has_stopped_with_move, heard_at, ..Self::default() };
+    }
+
+    /// Discards the signs of a fault, because the link explains them.
+    pub(super) const fn record_break(&mut self, now: BootTime) {
+        (self.steady_since, self.unsent_since) = (now, None);
+    }
+
+    fn record_answer(&mut self, now: BootTime, has_new_data: bool) {
+        if now >= self.moved_at + LATE_ANSWERS {
+            (self.answered_at, self.has_stopped_with_move) = (Some(now), false);
+            self.delivered_at = self.delivered_at.or_else(|| has_new_data.then_some(now));
+        }
+    }
+
+    /// Records a round of probes. `is_sent` is false if no socket could send one.
+    pub(super) fn record_probes(&mut self, now: BootTime, is_sent: bool) {
+        self.probed_at = Some(now);
+        self.unsent_since = self.unsent_since.or(Some(now)).filter(|_| is_sent);
+    }
+
+    /// Returns whether a stuck connection blames a host. One that stalls long after the move may have a bad line.
+    pub(super) fn record_stall(&mut self, since: BootTime, end: RelayEnd) -> bool {
+        let is_blamed =
+            end == RelayEnd::Carrier || since < self.moved_at + VERDICT_AFTER || self.is_silent_since(since);
+        self.fault = Some(end).filter(|_| is_blamed).or(self.fault);
+        is_blamed
+    }
+
+    /// Whether no client has answered since this time.
+    pub(super) fn is_silent_since(&self, time: BootTime) -> bool {
+        self.answered_at < Some(time)
+    }
+
+    fn silence(&self, now: BootTime) -> Duration {
+        now.since(self.answered_at.unwrap_or_default().max(self.steady_since))
+    }
+
+    /// Returns the number of connections to probe now. One is enough as long as it answers.
+    pub(super) fn probes_due(&self, now: BootTime) -> usize {
+        if now < self.moved_at + LATE_ANSWERS
+            || self.probed_at.is_some_and(|at| now.since(at) < PROBE_INTERVAL)
+        {
+            0
+        } else if self.answered_at <= self.repeated_at || self.silence(now) >= PROBE_AFTER + PROBE_INTERVAL {
+            SAMPLE
+        } else {
+            usize::from(self.silence(now) >= PROBE_AFTER)
+        }
+    }
+
+    /// Returns a new conclusion. `heard_addresses` counts the addresses of the clients that were heard lately.
+    pub(super) fn judge(
+        &mut self,
+        now: BootTime,
+        heard_addresses: impl FnOnce() -> usize,
+    ) -> Option<Verdict> {
+        let silence = self.silence(now);
+        if silence < VERDICT_AFTER {
+            let has_lasted = self.delivered_at.is_some_and(|at| self.answered_at >= Some(at + PROOF_TIME));
+            let is_new = has_lasted && self.fault.is_none() && !std::mem::replace(&mut self.is_proven, true);
+            return is_new.then_some(Verdict::Proven);
+        }
+        let fault = if self.unsent_since.is_some_and(|since| now.since(since) >= EVIDENCE_TIME) {
+            Some(RelayEnd::Carrier)
+        } else if self.has_stopped_with_move {
+            Some(RelayEnd::Owner)
+        } else if silence >= SILENCE_MAX
+            && self.probed_at == Some(now)
+            && heard_addresses() >= SILENT_ADDRESSES
+        {
+            None
+        } else {
+            return None;
+        };
+        self.record_break(now);
+        (self.has_stopped_with_move, self.fault) = (false, fault.or(self.fault));
+        Some(Verdict::Broken(fault))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,61 @@
+//! Two outboxes on a line with a deep queue, in steps of a millisecond.
+
+use super::*;
+use crate::relay::tests::flow;
+use std::collections::VecDeque;
+
+const MILLISECOND: Duration = Duration::from_millis(1);
+const ECHO_BYTES: usize = 100;
+
+/// Returns the share of the line that 20 downloads use, and the longest wait in the line's queue, in milliseconds.
+fn downloads(bytes_per_step: usize, delay_steps: u32) -> (f64, usize) {
+    let (sender, receiver) = (Outbox::default(), Outbox::default());
+    let (mut there, mut back) = (VecDeque::new(), VecDeque::new());
+    let (mut queued, mut longest_wait, mut arrived) = (0_usize, 0, 0);
+    sender.acknowledge(&receiver.take(BootTime::default()), BootTime::default());
+    for step in 0..3_000 {
+        let now = BootTime(step * MILLISECOND);
+        (0..=bytes_per_step / 1_000)
+            .for_each(|index| sender.push(flow((step as usize + index) as u16 % 20), vec![0; 1_280]));
+        sender.push(flow(99), vec![0; ECHO_BYTES]);
+        let mut is_first = true;
+        while sender.content.lock().is_due() {
+            let message = sender.take(now);
+            assert!(!std::mem::take(&mut is_first) || message.packets[0].len() == ECHO_BYTES, "step {step}");
+            queued += message.packets.iter().map(Vec::len).sum::<usize>();
+            there.push_back((step + delay_steps + (queued / bytes_per_step) as u32, message));
+        }
+        longest_wait = longest_wait.max(queued / bytes_per_step);
+        queued = queued.saturating_sub(bytes_per_step);
+        while let Some((_, message)) = there.pop_front_if(|(due, _)| *due <= step) {
+            arrived += message.packets.iter().filter(|_| step >= 2_000).map(Vec::len).sum::<usize>();
+            receiver.acknowledge(&message, now);
+        }
+        if receiver.content.lock().is_due() {
+            back.push_back((step + delay_steps, receiver.take(now)));
+        }
+        while let Some((_, message)) = back.pop_front_if(|(due, _)| *due <= step) {
+            sender.acknowledge(&message, now);
+        }
+    }
+    (arrived as f64 / (1_000 * bytes_per_step) as f64, longest_wait)
+}
+
+#[test]
+fn downloads_use_the_line_and_fill_no_queue() {
+    for (megabits, delay_steps) in [(10, 5), (100, 5), (100, 25)] {
+        let (share, longest_wait) = downloads(megabits * 125, delay_steps);
+        assert!(share > 0.9 && longest_wait < 50, "{megabits} Mbit/s: {share:.2} of it, {longest_wait} ms");
+    }
+}
+
+#[test]
+fn an_older_version_that_acknowledges_nothing_gets_all_packets() {
+    let (outbox, now) = (Outbox::default(), BootTime::default());
+    outbox.acknowledge(&RelayMessage::default(), now);
+    for _ in 0..1_000 {
+        outbox.push(flow(1), vec![0; 1_280]);
+        assert_eq!(outbox.take(now).packets.len(), 1);
+    }
+    assert!(!outbox.is_late(now + 10 * HEARTBEAT, HEARTBEAT));
+}

@@ -1,0 +1,99 @@
+//! SIGHUP reloads the node, as it does nginx and keepalived.
+//!
+//! Its sender knows a PID, and so may a supervisor. Only a service manager can be told of the successor's. Without one,
+//! the first process therefore stays as a stand-in, which passes signals on and ends with the node.
+
+use super::protocol::{ControlStream, Response};
+use crate::error::NodeError;
+use rustix::process::{Pid, Signal, kill_process};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+/// Tells the successors that they need not stay.
+pub(super) const STAND_IN_VARIABLE: &str = "TWINSITE_HAS_STAND_IN";
+const SUCCESSOR_POLL: Duration = Duration::from_millis(50);
+
+/// Whether a reload that SIGHUP began is running.
+static IS_SIGNALLED: AtomicBool = AtomicBool::new(false);
+
+/// Runs `twinsite reload` at a signal, so that the installed program checks the files first.
+pub(in crate::tasks) async fn follow_hangups(config_file: PathBuf) {
+    let Ok(mut hangups) = signal(SignalKind::hangup()) else { return };
+    while hangups.recv().await.is_some() {
+        if IS_SIGNALLED.swap(true, Ordering::Relaxed) {
+            continue;
+        }
+        let config_file = config_file.clone();
+        // The command outlives this runtime.
+        std::thread::spawn(move || {
+            match run_reload(&config_file) {
+                Ok(()) => tracing::info!("reloaded after SIGHUP"),
+                Err(error) => tracing::error!(%error, "the reload after SIGHUP failed"),
+            }
+            IS_SIGNALLED.store(false, Ordering::Relaxed);
+        });
+    }
+}
+
+fn run_reload(config_file: &Path) -> io::Result<()> {
+    // The kernel adds this to the path after an upgrade has replaced the file.
+    let running = std::env::current_exe()?;
+    let installed =
+        running.to_str().and_then(|path| path.strip_suffix(" (deleted)")).map_or(&*running, Path::new);
+    let output = Command::new(installed)
+        .args(["reload", "--config"])
+        .arg(config_file)
+        .stdin(Stdio::null())
+        .output()?;
+    let problem = || io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned());
+    output.status.success().then_some(()).ok_or_else(problem)
+}
+
+/// Whether this process must stay as a stand-in after the running reload.
+pub(super) fn needs_stand_in() -> bool {
+    let is_replaceable =
+        ["NOTIFY_SOCKET", STAND_IN_VARIABLE].iter().any(|name| std::env::var_os(name).is_some());
+    IS_SIGNALLED.load(Ordering::Relaxed) && !is_replaceable
+}
+
+/// Passes SIGHUP, and the signal behind `ended`, to the present node. Returns when no node runs any more.
+pub(super) async fn stand_in(data: &Path, ended: &CancellationToken) -> Result<(), NodeError> {
+    let failed = |source| NodeError::System { what: "catch signals", source };
+    let (mut hangups, mut node) = (signal(SignalKind::hangup()).map_err(failed)?, None);
+    loop {
+        // A reloading node lives until its successor listens.
+        let has_exited = node.is_none_or(|pid| !is_running(pid));
+        let Ok(mut stream) = ControlStream::connect(data).await else {
+            if has_exited {
+                let lost = NodeError::Reload("the successor has ended; see its log".to_owned());
+                return ended.is_cancelled().then_some(()).ok_or(lost);
+            }
+            tokio::time::sleep(SUCCESSOR_POLL).await;
+            continue;
+        };
+        node = stream.peer_pid().and_then(|pid| Pid::from_raw(pid.cast_signed()));
+        let mut is_stopping = false;
+        loop {
+            let signal = tokio::select! {
+                _closed = stream.receive::<Response>() => break,
+                Some(()) = hangups.recv() => Signal::HUP,
+                () = ended.cancelled(), if !is_stopping => Signal::TERM,
+            };
+            is_stopping |= signal == Signal::TERM;
+            if let Some(pid) = node {
+                kill_process(pid, signal).ok(); // it may just have exited
+            }
+        }
+    }
+}
+
+/// A process that has exited stays listed until its parent collects it.
+fn is_running(pid: Pid) -> bool {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"));
+    status.is_ok_and(|status| !status.contains("State:\tZ"))
+}
