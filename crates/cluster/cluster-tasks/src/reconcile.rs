@@ -39,7 +39,7 @@ pub trait NodeHooks: Send + 'static {
     /// Restarts the record of changes at this state. The changes that led to it are unknown.
     fn begin(&mut self, state: &Arc<State>);
 
-    /// Adds a revision to the record of changes: for watchers, logs and incident reports. Nothing acts on it.
+    /// Adds a revision to the record of changes: for watchers, logs and incident reports. No decision depends on it.
     fn publish(&mut self, change: &StateChange);
 
     /// Applies a new specification.

@@ -23,7 +23,7 @@ pub struct TaskFailure {
     how: String,
 }
 
-/// What the end of a task means.
+/// The effect of the end of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TaskKind {
     Permanent,

@@ -8,6 +8,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 use twinsite_lab::layout::{HTTP_PORT, HTTPS_PORT, PEER_PORT};
+use twinsite_model::spec::{HumanDuration, from_toml};
 use twinsite_tests::{in_namespace, owner, time_limit, wait_until};
 
 /// The time of the liveness rule with `wan`.
@@ -189,15 +190,20 @@ fn unread_download(fixture: &Fixture) -> TcpStream {
 #[test]
 fn rare_a_client_that_reads_nothing_or_sleeps_keeps_its_connection() {
     let Some(fixture) = start_without_clients(false, false) else { return };
+    let mut spec = from_toml(&fixture.lab.ask(&["spec", "show"]).assert_success().out).unwrap();
+    spec.routes.iter_mut().for_each(|route| route.body_idle_timeout = HumanDuration(2 * SOON));
+    fixture.lab.apply(&spec);
+    fixture.settle();
     let mut download = unread_download(&fixture);
     fixture.switch_to("sbg-1");
-    std::thread::sleep(35 * SECOND);
+    std::thread::sleep(40 * SECOND);
     let asleep = format!("tcp dport {} drop", download.local_addr().unwrap().port());
     fixture.add_rule("clients", "filter hook input priority 0", &asleep);
     std::thread::sleep(20 * SECOND);
     fixture.nft("clients", "flush table inet test");
     assert_eq!(relay_alarms(&carried(&fixture, "gra-1", 1)), [""; 0]);
-    download.read_exact(&mut vec![0; 12 << 20]).unwrap();
+    // That exceeds the client's own buffer.
+    download.read_exact(&mut vec![0; 8 << 20]).unwrap();
 }
 
 #[test]

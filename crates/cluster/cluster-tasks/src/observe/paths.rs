@@ -32,7 +32,7 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 pub trait HostNetwork: Send + 'static {
     /// Returns the address that a connection is really made to, unless it stays on this machine.
     fn remote_address(&self, address: SocketAddr) -> Option<IpAddr>;
-    /// Reads the host's addresses and load. Without a remote address, nothing depends on them.
+    /// Reads the host's addresses and load. Without a remote address, they are not needed.
     fn survey(&mut self, spec: &ClusterSpec, has_remote_address: bool) -> HostSurvey;
     /// Returns the addresses from which another node sends through its default routes.
     fn public_addresses(&self, node: NodeId) -> Vec<IpAddr>;

@@ -29,9 +29,9 @@ impl CallClients {
     /// A transport may check several paths. It follows if the check of one of them nominates.
     pub fn of<'a>(checks: impl Iterator<Item = &'a IceCheck>) -> Self {
         let mut transports = BTreeMap::<_, Vec<_>>::new();
-        checks.for_each(|check| {
-            transports.entry((check.flow.tuple.port, check.username())).or_default().push(check)
-        });
+        for check in checks {
+            transports.entry((check.flow.tuple.port, check.username())).or_default().push(check);
+        }
         let mut this = Self::default();
         for checks in transports.into_values() {
             let clients = if checks.iter().any(|check| check.nominates()) {

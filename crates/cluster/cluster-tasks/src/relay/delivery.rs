@@ -44,7 +44,7 @@ pub enum RelayEnd {
     Owner,
 }
 
-/// What one end of a connection has sent.
+/// The packets of one end of a connection.
 #[derive(Debug, Default)]
 struct Sender {
     sent_at: Option<BootTime>,
@@ -177,7 +177,7 @@ pub(super) struct PathDelivery {
 }
 
 impl PathDelivery {
-    /// Begins anew, because another host relays now.
+    /// Starts again, because another host relays now.
     pub(super) fn record_move(&mut self, now: BootTime) {
         let has_stopped_with_move = self.heard_at.is_some_and(|at| now.since(at) < EVIDENCE_TIME);
         let heard_at = self.heard_at;

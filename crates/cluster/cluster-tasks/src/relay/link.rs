@@ -151,7 +151,7 @@ impl Outbox {
         self.content.lock().window.oldest().is_some_and(|sent_at| now.since(sent_at) > time)
     }
 
-    /// Records what a message of the other end acknowledges, and what it needs acknowledged.
+    /// Records the acknowledgement in a message of the other end, and the size of its packets.
     pub(super) fn acknowledge(&self, message: &RelayMessage, now: BootTime) {
         let mut content = self.content.lock();
         content.received_bytes += message.packets.iter().map(|packet| packet.len() as u64).sum::<u64>();

@@ -207,7 +207,7 @@ impl Journal<'_> {
         // Abandon an unready target if the owner still serves, or if another candidate is ready.
         // A move for a fault has compared the grades, and its former owner looks better as soon as it is fenced.
         let is_for_fault = self.operation.reason == Reason::Unreachable;
-        // The probes that failed during a reload say nothing about the successor.
+        // The probes that failed during a reload are no evidence about the successor.
         let is_successor = self.ip.provider.is_routed()
             && self.operation.reason == Reason::OwnerStopped
             && self.operation.from.as_ref().is_some_and(|from| from.node == node.id);

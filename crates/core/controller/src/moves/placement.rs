@@ -143,7 +143,10 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
         Ok(cause) => cause,
         Err(wake) => return PlacementDecision::Stay(wake),
     };
-    if !view.settled() && !all_candidates_reported(view, ip) {
+    // A candidate that is silent while a whole process starts is probably down.
+    let is_replaced =
+        cause.reason == Reason::OwnerStopped && owner.is_some_and(|owner| has_successor(view, owner));
+    if !view.settled() && !all_candidates_reported(view, ip) && !is_replaced {
         return PlacementDecision::Listen(view.settled_at());
     }
     if !cause.is_outage()
@@ -196,13 +199,17 @@ fn after_crash(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner, cause: Cause
     if !ip.provider.is_routed() || cause.reason != Reason::OwnerReleased {
         return Ok(cause);
     }
-    let recorded = view.state.nodes.get(&owner.node).map(|recorded| recorded.incarnation);
-    if recorded.is_some_and(|recorded| recorded > owner.incarnation) {
+    if has_successor(view, owner) {
         let line = format!("{} runs again after a crash", view.name(owner.node));
         return Ok(Cause::unserved(Reason::OwnerRestarted, line));
     }
     let until = view.leader_term.lease_manager.last_grant(&ip.name, owner.token).map(|seen| seen + RESTART);
     until.filter(|until| view.now < *until).map_or(Ok(cause), Err)
+}
+
+/// Whether the owner's node runs as a later incarnation.
+fn has_successor(view: &View<'_>, owner: &Owner) -> bool {
+    view.state.nodes.get(&owner.node).is_some_and(|recorded| recorded.incarnation > owner.incarnation)
 }
 
 /// Returns the time until which a routed address waits for the successor of its reloading owner, if that is still to come.
@@ -268,8 +275,7 @@ pub(crate) fn owner_gone(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) ->
         }
         None => {}
     }
-    let recorded = view.state.nodes.get(&owner.node).map(|recorded| recorded.incarnation);
-    if recorded.is_some_and(|recorded| recorded > owner.incarnation) {
+    if has_successor(view, owner) {
         return Ok(Cause::unserved(Reason::OwnerRestarted, format!("{name} runs as a later incarnation")));
     }
     let silent_at = view.silent_at(&ip.name, owner);
@@ -423,14 +429,10 @@ fn choose(
         fatal_version: owner.and_then(|owner| crash_loop::fatal_version(view, ip, owner, cause.reason)),
     };
     let reloading = owner.filter(|owner| reload_deadline(view, ip, owner).is_some());
-    let is_successor = |node: &NodeSpec, owner: &Owner| {
-        node.id == owner.node
-            && view.state.nodes.get(&node.id).is_some_and(|it| it.incarnation > owner.incarnation)
-    };
     let mut unfit = Vec::new();
     let mut best = None;
     for node in ranked(view, ip, preference) {
-        if reloading.is_some_and(|owner| !is_successor(node, owner))
+        if reloading.is_some_and(|owner| node.id != owner.node || !has_successor(view, owner))
             || (leaves && Some(&node.site) == owner_site)
             || (cause.reason == Reason::Preference && Some(&node.site) != preferred)
             || (cause.reason == Reason::OwnerIneligible && Some(node.id) == owner_node)

@@ -50,7 +50,7 @@ impl NodeComponents {
                 tracing::warn!(%drill, name, by, %runner, %until, "drill started");
             }
             Event::DrillStopped { drill, by, reason } => {
-                tracing::warn!(%drill, by, reason, "drill abort requested")
+                tracing::warn!(%drill, by, reason, "drill abort requested");
             }
             Event::DrillEnded { drill, name, outcome } => {
                 let outcome = outcome.as_str();

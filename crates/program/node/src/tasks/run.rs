@@ -154,7 +154,8 @@ async fn run_node(
         published: Arc::default(),
         node,
     });
-    let order = run_until_stopped(config_file, loaded, recovery, &shared, listeners, &ended).await?;
+    let order =
+        Box::pin(run_until_stopped(config_file, loaded, recovery, &shared, listeners, &ended)).await?;
     Ok(order.map(|order| Predecessor::succeed(&shared, data, order, lasting, ended).boxed_local()))
 }
 

@@ -17,7 +17,7 @@ pub(super) const COUNTED: [&str; 134] = [
     "handovers without a fault",
     "replies that an owner relayed",
     "connections that opened during a move",
-    "moves that followed another at once",
+    "moves that followed another immediately",
     "routes that changed after the timeout",
     "single ports that a firewall dropped",
     "links that clients used up",

@@ -27,7 +27,7 @@ const REPAIR_FOR: Duration = Duration::from_mins(1);
 /// How far the only failing observer of a probe is believed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Credibility {
-    /// Nothing speaks against the observer.
+    /// No evidence contradicts the observer.
     Uncontested,
     /// The clients' traffic stopped when its probes began to fail.
     ConfirmedByTraffic,
@@ -44,7 +44,7 @@ impl Credibility {
     }
 }
 
-/// What the clients' traffic has done since an observer's probes began to fail.
+/// The course of the clients' traffic since an observer's probes began to fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TrafficTrend {
     Continues,

@@ -26,7 +26,9 @@ impl SimulationRun {
         let applied = node_set(self.nodes.iter().map(|node| node.peek(has_applied).unwrap_or_default()));
         let states = self.nodes.iter().filter_map(|node| node.peek(Raft::state));
         let state = states.max_by_key(|state| (state.generation, state.revision));
-        state.iter().for_each(|state| self.excuses.record_moves(state, now));
+        if let Some(state) = &state {
+            self.excuses.record_moves(state, now);
+        }
         let (spec, mut in_back_off) = (Arc::clone(&self.plan.spec), 0);
         for ip in &spec.floating_ips {
             let answering = self.addresses.answers(&ip.name).map(|(node, _)| node);

@@ -49,7 +49,7 @@ pub(crate) struct Excuse {
     pub(crate) waiting: NodeSet,
 }
 
-/// What the nodes can know about the holder's fault.
+/// The evidence that the nodes can have about the holder's fault.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Visibility {
     /// The evidence points at the holder, or it has no fault.

@@ -126,7 +126,7 @@ impl MaintenanceRun {
         }
     }
 
-    /// Moves an address while clients connect. The provider may be slow, or a second move may follow at once.
+    /// Moves an address while clients connect. The provider may be slow, or a second move may follow immediately.
     fn switch_over_with_visitors(&mut self, ip: &FloatingIpName) {
         let is_slow = self.cluster.provider.routes(ip) && !self.was_slow && self.cluster.random.bool();
         let timing = self.cluster.plan.spec.timing();
@@ -144,7 +144,7 @@ impl MaintenanceRun {
             if !self.wait(self.patience, |run| run.operation(ip).is_some()) {
                 return;
             }
-            self.cluster.count("moves that followed another at once", number);
+            self.cluster.count("moves that followed another immediately", number);
             let deadline = Executor::now() + 3 * self.cluster.plan.convergence_timeout();
             while !self.has_moved(ip) && Executor::now() < deadline && self.cluster.oracle.has_no_violation()
             {

@@ -43,7 +43,9 @@ impl HostObservations for SimObservations {
     fn take_changed_votes(&mut self, _: &State) -> Vec<UpstreamName> {
         let mut votes = if self.serves { self.opinions.borrow().clone() } else { Health::new() };
         if self.kernel.obstacle() == Some(Obstacle::NoUpstreams) {
-            votes.values_mut().for_each(|healthy| *healthy = false);
+            for healthy in votes.values_mut() {
+                *healthy = false;
+            }
         }
         let before = std::mem::replace(&mut self.votes, votes);
         let names: BTreeSet<_> = before.keys().chain(self.votes.keys()).collect();

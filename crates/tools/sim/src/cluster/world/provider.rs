@@ -111,7 +111,7 @@ struct SimProviderState {
     addresses: BTreeMap<FloatingIpName, Address>,
     /// The nodes that cannot reach the provider.
     away_from: BTreeSet<NodeId>,
-    /// The duration of the next task, if it is to be slow.
+    /// The duration of the next task, if it must be slow.
     next_task: Option<Duration>,
     well: bool,
     random: fastrand::Rng,
