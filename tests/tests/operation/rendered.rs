@@ -129,3 +129,10 @@ fn a_man_page_shows_its_examples_as_they_are_typed() {
     let begin_lines = page.lines().filter(|line| line.starts_with("         twinsite init --")).count();
     assert_eq!(begin_lines, commands, "{page}");
 }
+
+/// A container has no such device by default, and every switchover would close its connections.
+#[test]
+fn the_compose_file_gives_the_node_the_device_of_the_relay() {
+    let (_, node) = include_str!("../../../deploy/docker/compose.yml").split_once("\n  node:\n").unwrap();
+    assert!(node.contains("\n    devices: [/dev/net/tun]\n"), "{node}");
+}

@@ -13,6 +13,7 @@
 //! After a renewal of either certificate, a new link replaces the old one, which a withdrawal would close.
 
 mod addresses;
+mod blockage;
 mod calls;
 mod carrier;
 mod delivery;
@@ -174,7 +175,7 @@ impl Relay {
                 "kept connections got no packets through its device twrelay*, and were reset; let its firewall accept established connections there"
             }
             RelayEnd::Owner => {
-                "kept connections got no packets through it, and were reset; a firewall or NAT there or at the provider probably drops connections that began at another host"
+                "kept connections got no packets through it, and were reset; a firewall there probably drops packets to its devices twrelay*, or one on the way drops connections that began at another host"
             }
         })
     }
@@ -215,6 +216,9 @@ impl Relay {
                 self.0.carrier.lock().expire(now, self.timeout());
                 self.0.carrier.lock().abort_stalled();
                 self.0.forwarder.lock().repair();
+                if self.0.forwarder.lock().review_blockage(now) {
+                    self.0.faults.lock().insert(RelayEnd::Owner);
+                }
             }
             self.0.carrier.lock().watch(now, self.timeout());
             self.0.forwarder.lock().tick(now);

@@ -6,7 +6,16 @@ const cost = (text) => h("p", { class: "cost" }, text);
 const obstacle = (text) => h("p", {}, fact({ severity: "critical", text }));
 const select = (label, name, options) => h("label", {}, label, h("select", { name }, options.map(([value, text]) => h("option", { value }, text))));
 const reasonField = () => h("label", {}, "Reason", h("input", { name: "reason", maxlength: 200, autocomplete: "off" }));
-const reconnects = ({ rooms, tunnels, keeps_connections, moves_media }) => (tunnels == null ? "" : tunnels === 0 ? " No WebSocket is open." : ` ${counted(tunnels, "connection")}${rooms > 0 ? ` in ${counted(rooms, "room")}` : ""} will ${keeps_connections ? "stay open" : "reconnect"}.${keeps_connections && moves_media && rooms > 0 ? " Calls pause for 1 to 5 s." : ""}`);
+
+// Returns the sentences about a plan's effect on the present clients.
+function reconnects({ rooms, tunnels, streams = 0, stranded_tunnels: stranded = 0, keeps_connections, moves_media }) {
+  if (tunnels == null) return "";
+  if (tunnels + streams === 0) return " No WebSocket is open.";
+  const subject = (count) => ` ${counted(count, "connection")}${rooms > 0 ? ` in ${counted(rooms, "room")}` : ""}`;
+  if (!keeps_connections) return `${subject(tunnels + streams)} will reconnect.`;
+  const calls = stranded > 0 ? ` ${stranded} will reconnect, because their media may not follow.` : moves_media && rooms > 0 ? " Calls pause for 1 to 5 s." : "";
+  return `${subject(tunnels + streams - stranded)} will stay open.${calls}`;
+}
 
 // Returns an action that is one call. `body` gets the target and the form's values.
 function simpleAction({ method, body = () => ({}), describe, ...rest }) {

@@ -871,7 +871,7 @@ pub struct RelayFrame {
     /// The bytes of all packets that the sender has received on this connection. Versions before 0.17.0 omit it.
     #[prost(uint64, optional, tag = "6")]
     pub received_bytes: ::core::option::Option<u64>,
-    /// From the carrier, when it has found out: whether packets pass its own host, and that of the other node.
+    /// When the sender has found out: whether packets pass the carrier's host, and that of the other node.
     #[prost(bool, optional, tag = "7")]
     pub carrier_delivers: ::core::option::Option<bool>,
     #[prost(bool, optional, tag = "8")]

@@ -170,6 +170,20 @@ fn replies_that_the_owner_loses_cost_one_reconnect() {
     lost_packets_cost_one_reconnect(LOSSES[0]);
 }
 
+/// The carrier sees only a silence, at one address.
+#[test]
+fn rare_requests_that_the_owner_begins_to_lose_cost_one_reconnect() {
+    let Some(fixture) = start(false, false, 5) else { return };
+    fixture.switch_to("sbg-1");
+    std::thread::sleep(6 * SECOND);
+    fixture.add_rule("sbg-1", "filter hook postrouting priority 0", "oifname \"twrelay*\" drop");
+    wait_until("every client has reconnected", time_limit(RECONNECT_MAX), || {
+        fixture.clients.records.all().iter().all(|(_, record)| record.closes == 1)
+    });
+    let alarms = relay_alarms(&fixture.lab.wait("the alarm", |status| !relay_alarms(status).is_empty()));
+    assert!(alarms[0].contains("sbg-1"), "{alarms:?}");
+}
+
 #[test]
 fn rare_packets_that_the_carrier_loses_cost_one_reconnect() {
     LOSSES[1..].iter().copied().for_each(lost_packets_cost_one_reconnect);

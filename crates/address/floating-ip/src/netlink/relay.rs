@@ -133,19 +133,25 @@ impl RelayDevice {
         drop(self.tun.try_send(packet));
     }
 
-    /// Sends a reply to its client. TCP repeats a packet that fails here.
-    pub fn transmit(&self, flow: Flow, packet: &[u8]) {
+    /// Returns the number of diverted packets since the rules were added, whether or not they have reached this process.
+    pub fn diverted_packets(&self) -> u64 {
+        self.families.lock().values().filter_map(|diversion| diversion.packets().ok()).sum()
+    }
+
+    /// Sends a reply to its client, and returns false if a firewall rule forbids it. TCP repeats a packet that fails.
+    pub fn transmit(&self, flow: Flow, packet: &[u8]) -> bool {
         let mut sockets = self.raw_sockets.lock();
         let socket = match sockets.entry(flow.address) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
-                let Ok(socket) = tickle::open(flow.address) else { return };
+                let Ok(socket) = tickle::open(flow.address) else { return true };
                 rustix::net::sockopt::set_socket_send_buffer_size_force(&socket, SEND_BUFFER_BYTES).ok();
                 new.insert(socket)
             }
         };
         self.tracker.lock().track(flow);
-        drop(socket.send_to(packet, &SockAddr::from(SocketAddr::new(flow.tuple.client, 0))));
+        let sent = socket.send_to(packet, &SockAddr::from(SocketAddr::new(flow.tuple.client, 0)));
+        !sent.is_err_and(|error| is_errno(&error, Errno::PERM))
     }
 }
 

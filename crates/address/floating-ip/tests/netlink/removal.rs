@@ -68,6 +68,19 @@ fn a_removal_keeps_the_rules_of_other_addresses() {
     assert_eq!(hosts.at("a", "nft list ruleset"), "");
 }
 
+#[test]
+fn the_removal_of_the_package_leaves_only_the_users_firewall() {
+    let hosts = hosts_or_return!("the_removal_of_the_package_leaves_only_the_users_firewall");
+    for number in 1..=12 {
+        let (name, address) = (format!("ip-{number}").parse().unwrap(), IpAddr::from([10, 77, 1, number]));
+        hosts.inside("a", move || install_rules(&name, address, &eth0(), TableSharing::Allowed).unwrap());
+    }
+    hosts.at("a", "nft add table inet twinsite_host");
+    assert!(hosts.at("a", "nft list tables").contains("twinsite_12"), "a shared table");
+    hosts.at("a", concat!("sh ", env!("CARGO_MANIFEST_DIR"), "/../../../deploy/debian/postrm remove"));
+    assert_eq!(hosts.at("a", "nft list tables").trim(), "table inet twinsite_host");
+}
+
 /// The host's default route leaves by another interface, and the client is beyond the gateway.
 #[test]
 fn an_address_is_served_through_its_own_gateway() {

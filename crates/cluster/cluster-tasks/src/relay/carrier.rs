@@ -201,8 +201,9 @@ impl Carrier {
         self.paths.entry(address).or_insert_with(new).listed_at = now;
         let mut changes = Vec::new();
         for socket in sockets {
-            // A concurrent sweep may have bound this socket meanwhile.
-            if self.flows.get(&socket.flow()).is_some_and(|kept| kept.is_bound() && kept.socket.is_open()) {
+            // A concurrent sweep may have listed or bound this socket meanwhile.
+            if let Some(kept) = self.flows.get_mut(&socket.flow()).filter(|kept| kept.socket.is_open()) {
+                kept.active_at = now;
                 continue;
             }
             let socket = Arc::clone(socket);
@@ -228,7 +229,11 @@ impl Carrier {
 
     /// Binds the socket of a listed connection.
     pub(super) fn bind(&mut self, flow: Flow) -> io::Result<()> {
-        if self.paths.get(&flow.address).is_some_and(|path| path.delivery.fault == Some(RelayEnd::Carrier)) {
+        if self
+            .paths
+            .get(&flow.address)
+            .is_some_and(|path| path.peer == Some(Peer::Local) && path.delivery.fault.is_some())
+        {
             return Err(io::Error::other("its packets do not pass this host"));
         }
         if let Some(kept) = self.flows.get_mut(&flow).filter(|kept| !kept.is_bound())
@@ -339,6 +344,9 @@ impl Carrier {
             } else if path.link() == Some(id) {
                 path.state = PathState::Vacant;
             }
+        }
+        if message.delivers.get(&RelayEnd::Owner) == Some(&false) {
+            self.abort_served_by(id);
         }
         let mut packets = message.packets;
         packets.retain(|packet| TcpHeader::parse(packet).is_some_and(|header| self.accept(id, &header, now)));

@@ -202,10 +202,9 @@ impl PathDelivery {
         self.unsent_since = self.unsent_since.or(Some(now)).filter(|_| is_sent);
     }
 
-    /// Returns whether a stuck connection blames a host. One that stalls long after the move may have a bad line.
-    pub(super) fn record_stall(&mut self, since: BootTime, end: RelayEnd) -> bool {
-        let is_blamed =
-            end == RelayEnd::Carrier || since < self.moved_at + VERDICT_AFTER || self.is_silent_since(since);
+    /// Returns whether a stuck connection blames a host. One that stalls alone, long after the move, may have a bad line.
+    pub(super) fn record_stall(&mut self, since: BootTime, end: RelayEnd, is_shared: bool) -> bool {
+        let is_blamed = end == RelayEnd::Carrier || since < self.moved_at + VERDICT_AFTER || is_shared;
         self.fault = Some(end).filter(|_| is_blamed).or(self.fault);
         is_blamed
     }

@@ -2,6 +2,8 @@
 //! It sends the replies only while this node may answer for the address.
 
 use super::addresses::AddressRoles;
+use super::blockage::Blockage;
+use super::delivery::RelayEnd;
 use super::grants::Grants;
 use super::ice_checks::IceChecks;
 use super::link::{FlowChange, ForwarderStatus, Outbox, RelayMessage};
@@ -29,8 +31,10 @@ pub trait RelayKernel: Send + Sync {
     fn divert(&self, flows: &[Flow], is_diverted: bool) -> io::Result<()>;
     /// Passes a client's packet to its socket on this host.
     fn deliver(&self, packet: &[u8]);
-    /// Sends a reply to its client.
-    fn transmit(&self, flow: Flow, packet: &[u8]);
+    /// Returns the number of packets that the rules have diverted, whether or not they have reached the relay.
+    fn diverted_packets(&self) -> u64;
+    /// Sends a reply to its client. Returns false if a firewall rule forbids it.
+    fn transmit(&self, flow: Flow, packet: &[u8]) -> bool;
     /// Makes clients notice that their connections are gone. It sends only while `may` holds.
     fn reset(&self, address: IpAddr, clients: Vec<ConnectionTuple>, may: Box<dyn Fn() -> bool + Send>);
     /// Sends connectivity checks to their instances, as if their clients had sent them to this host.
@@ -90,6 +94,9 @@ pub(super) struct Forwarder {
     /// The connections that their carrier has lost, with the time of the loss.
     orphans: BTreeMap<Flow, BootTime>,
     prepared: BTreeSet<IpAddr>,
+    requests: Blockage,
+    replies: Blockage,
+    diverted_packets: u64,
     /// The checks of the calls that this host forwards.
     pub(super) own_checks: IceChecks,
     /// The checks from a handover. They wait until their address is here.
@@ -105,6 +112,9 @@ impl Forwarder {
             next_link: 0,
             orphans: BTreeMap::new(),
             prepared: BTreeSet::new(),
+            requests: Blockage::default(),
+            replies: Blockage::default(),
+            diverted_packets: 0,
             own_checks: IceChecks::default(),
             inherited_checks: IceChecks::default(),
         }
@@ -192,6 +202,7 @@ impl Forwarder {
     /// Takes a client's packet from this host's kernel.
     pub(super) fn forward(&mut self, header: &TcpHeader, packet: &[u8], now: BootTime) {
         let flow = header.as_request();
+        self.requests.record(true);
         // This packet shows a provider's new route before the cluster has confirmed it.
         if self.awaits_calls() && self.roles.may_send(flow.address) {
             self.repeat_checks(flow.address, now);
@@ -223,7 +234,7 @@ impl Forwarder {
             let flow = TcpHeader::parse(packet).map(|header| header.as_reply());
             // The lease is checked for each packet, as for each write of the proxy.
             if let Some(flow) = flow.filter(|flow| link.has(*flow) && self.roles.may_send(flow.address)) {
-                self.kernel.transmit(flow, packet);
+                self.replies.record(self.kernel.transmit(flow, packet));
             }
         }
         link.update_status(&self.roles);
@@ -310,6 +321,19 @@ impl Forwarder {
         if !checks.is_empty() {
             self.kernel.repeat(checks);
         }
+    }
+
+    /// Returns whether this host drops the relayed packets. It then tells the carriers, which give their connections up.
+    pub(super) fn review_blockage(&mut self, now: BootTime) -> bool {
+        let diverted = self.kernel.diverted_packets();
+        if diverted > std::mem::replace(&mut self.diverted_packets, diverted) {
+            self.requests.record(false);
+        }
+        let is_blocked = [self.requests.review(now), self.replies.review(now)].contains(&true);
+        for link in self.links.values().filter(|_| is_blocked) {
+            link.outbox.write(|message| message.delivers.extend([(RelayEnd::Owner, false)]));
+        }
+        is_blocked
     }
 
     /// Restores the rules that another program has removed.

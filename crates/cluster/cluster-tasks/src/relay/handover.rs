@@ -149,7 +149,19 @@ impl Relay {
     ) -> Result<std::convert::Infallible, HandoverError> {
         self.0.refusals.lock().clear();
         self.bind::<M>(sweep, Vec::new(), &sweep.targets).await?;
-        self.bind::<M>(sweep, self.0.sockets.unbound(&sweep.ip), &sweep.targets).await?;
+        // A quick provider may switch before the targets would learn of the connections that open during this wait.
+        let list_newer = async {
+            loop {
+                M::sleep(SWEEP_INTERVAL).await;
+                let sockets = self.0.sockets.unbound(&sweep.ip);
+                self.0.carrier.lock().list(sweep.address, sweep.is_routed, &sockets, M::boot_now());
+            }
+        };
+        tokio::select! {
+            biased;
+            bound = self.bind::<M>(sweep, self.0.sockets.unbound(&sweep.ip), &sweep.targets) => bound?,
+            never = list_newer => never,
+        };
         self.0.carrier.lock().probe_before_move(sweep.address, M::boot_now());
         ready.send_replace(Some(Ok(())));
         self.0.forwarder.lock().own_checks.expire(M::boot_now());

@@ -18,7 +18,7 @@ use window::{ACKNOWLEDGED_BYTES, Window};
 
 /// Interval between messages on a link without traffic.
 const HEARTBEAT: Duration = Duration::from_millis(200);
-/// Time for which a forwarder keeps the connections of a closed link, so that their carrier can open another.
+/// Time for which a forwarder keeps the connections of a link that was reset, so that their carrier can open another.
 const REDIAL_TIME: Duration = Duration::from_secs(1);
 /// The most bytes of large packets in one message. A small packet waits for the messages ahead of it.
 const MESSAGE_BYTES_MAX: usize = 32 << 10;
@@ -38,8 +38,10 @@ pub struct RelayMessage {
     pub ice_checks: Vec<IceCheck>,
     /// The bytes of all packets that the sender has received on this link. Versions before 0.17.0 omit it.
     pub received_bytes: Option<u64>,
-    /// From a carrier, when it has found out: whether packets pass each end.
+    /// When the sender has found out: whether packets pass each end.
     pub delivers: BTreeMap<RelayEnd, bool>,
+    /// From the transport, as its last message: the connection was reset, so the other process may still run.
+    pub is_reset: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,16 +90,14 @@ impl RelayChannel {
                 permit.send(outbox.take(M::boot_now()));
             }
         };
-        let mut deadline = M::boot_now() + timeout;
+        let mut is_reset = false;
         let receiving = async {
             while let Ok(Some(message)) = M::timeout(timeout, self.receiver.recv()).await {
-                let now = M::boot_now();
-                outbox.acknowledge(&message, now);
-                if !receive(message) {
-                    deadline = now;
+                outbox.acknowledge(&message, M::boot_now());
+                is_reset = message.is_reset;
+                if is_reset || !receive(message) {
                     return;
                 }
-                deadline = now + timeout;
             }
         };
         tokio::select! {
@@ -105,7 +105,7 @@ impl RelayChannel {
             () = receiving => {}
             () = sending => {}
         }
-        deadline.min(M::boot_now() + REDIAL_TIME)
+        M::boot_now() + if is_reset { REDIAL_TIME } else { Duration::ZERO }
     }
 }
 

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use twinsite_floating_ip::{ConnectionTuple, Flow, IceCheck};
@@ -61,6 +61,7 @@ fn at(seconds: u64) -> BootTime {
 #[derive(Default)]
 pub(super) struct FakeKernel {
     diverted: Mutex<BTreeSet<Flow>>,
+    diverted_packets: AtomicU64,
     sent: Mutex<Vec<Flow>>,
     reset: Mutex<Vec<ConnectionTuple>>,
     repeated: Mutex<Vec<IceCheck>>,
@@ -83,8 +84,13 @@ impl RelayKernel for FakeKernel {
 
     fn deliver(&self, _: &[u8]) {}
 
-    fn transmit(&self, flow: Flow, _: &[u8]) {
+    fn diverted_packets(&self) -> u64 {
+        self.diverted_packets.load(Ordering::Relaxed)
+    }
+
+    fn transmit(&self, flow: Flow, _: &[u8]) -> bool {
         self.sent.lock().push(flow);
+        true
     }
 
     fn reset(&self, _: IpAddr, clients: Vec<ConnectionTuple>, _: Box<dyn Fn() -> bool + Send>) {
@@ -324,7 +330,7 @@ fn only_the_owner_resets_the_clients_of_a_lost_carrier() {
 }
 
 #[test]
-fn the_connections_of_a_closed_link_wait_for_the_next_one() {
+fn the_connections_of_a_reset_link_wait_for_the_next_one() {
     let mut fixture = Fixture::new();
     for host in &mut fixture.hosts {
         host.forwarder.disconnect(host.at_forwarder.0, at(2));
@@ -346,6 +352,25 @@ fn a_silent_link_is_replaced_before_its_timeout() {
     for (now, is_linked) in [(1, true), (2, false)] {
         fixture.carrier.watch(at(now), TIMEOUT);
         assert_eq!(fixture.carrier.is_linked(Peer::Node(NodeId(1)), &roles), is_linked);
+    }
+}
+
+#[test]
+fn an_owner_that_drops_diverted_packets_ends_its_connections() {
+    for are_read in [true, false] {
+        let mut fixture = Fixture::new();
+        for now in 1..=5 {
+            fixture.hosts[0].kernel.diverted_packets.fetch_add(1, Ordering::Relaxed);
+            if are_read {
+                fixture.request(ACK);
+            }
+            assert_eq!(fixture.hosts[0].forwarder.review_blockage(at(now)), !are_read && now == 4);
+            fixture.exchange(now);
+        }
+        assert_eq!(
+            (fixture.socket.is_open(), fixture.hosts[0].kernel.reset.lock().is_empty()),
+            (are_read, are_read)
+        );
     }
 }
 

@@ -35,6 +35,11 @@ pub(crate) fn channel(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> R
             () = sender.closed() => Ok(()),
         };
         tracing::debug!(?ended, "relay link closed");
+        if ended.is_err_and(|error| {
+            matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted)
+        }) {
+            drop(sender.send(RelayMessage { is_reset: true, ..RelayMessage::default() }).await);
+        }
     });
     own
 }
@@ -51,7 +56,8 @@ async fn read_frame(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<RelayMe
 
 /// Returns the message after its length.
 fn encode(message: RelayMessage) -> Vec<u8> {
-    let RelayMessage { changes, version, status, packets, ice_checks, received_bytes, delivers } = message;
+    let RelayMessage { changes, version, status, packets, ice_checks, received_bytes, delivers, is_reset: _ } =
+        message;
     let changes = changes.into_iter().map(|(flow, change)| pb::RelayChange {
         address: wire::address_to_pb(flow.address),
         connection: Some(wire::connection_to_pb(flow.tuple)),
@@ -116,6 +122,7 @@ fn decode(frame: &[u8]) -> Result<RelayMessage, MalformedMessage> {
         packets,
         ice_checks: ice_checks.collect::<Result<_, _>>()?,
         received_bytes,
+        is_reset: false,
         delivers: delivers.into_iter().filter_map(|(end, delivers)| Some((end, delivers?))).collect(),
     })
 }
@@ -140,6 +147,7 @@ mod tests {
             packets: vec![vec![1, 2], vec![]],
             ice_checks: vec![IceCheck { flow, request: vec![0, 1] }],
             received_bytes: Some(0),
+            is_reset: false,
             delivers: [(RelayEnd::Carrier, false), (RelayEnd::Owner, true)].into(),
         }
     }

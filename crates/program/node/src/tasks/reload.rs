@@ -39,7 +39,7 @@ pub async fn reload(config_file: &Path) -> Result<Reloaded, NodeError> {
     let mut stream = ControlStream::connect(&loaded.node.data).await.map_err(|error| {
         let socket = protocol::socket_path(&loaded.node.data);
         NodeError::Reload(format!(
-            "{}: {error}; the node is not running, or is too old to reload: restart it",
+            "{}: {error}; the node is not running, has another `data` directory, or is too old to reload: check node.toml, or restart it",
             socket.display()
         ))
     })?;

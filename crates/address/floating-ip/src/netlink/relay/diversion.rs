@@ -1,7 +1,7 @@
 //! The nftables table that diverts the clients' packets of kept connections to a relay's device.
 
 use super::routes::{gateway, mark};
-use super::table::OwnedTable;
+use super::table::{OwnedTable, counter};
 use crate::connection::Flow;
 use crate::netlink::fence::rules::{
     DESTINATION_PORT, IPV4_DESTINATION, IPV4_SOURCE, IPV6_DESTINATION, IPV6_SOURCE, NF_DROP, SOURCE_PORT,
@@ -42,6 +42,11 @@ impl Diversion {
             [set_mark(index, mark(device)), accept_on_relay(MetaKey::Iifname), divert(index, is_ipv6)];
         let table = OwnedTable::create(family, device, Some(new_set(device, is_ipv6)), rules)?;
         Ok(Self { table, flows: BTreeSet::new() })
+    }
+
+    /// Returns the number of packets that the rule has sent to the device.
+    pub(super) fn packets(&self) -> io::Result<u64> {
+        self.table.counted_packets()
     }
 
     /// Adds connections to the set, or removes them.
@@ -139,6 +144,7 @@ fn divert(index: u32, is_ipv6: bool) -> Vec<Expressions> {
     expressions.extend(key.map(|(register, field)| load_into(register, field)));
     expressions.extend([
         Expressions::Lookup(vec![Lookup::Set(SET.to_owned()), Lookup::SourceRegister(Reg1)]),
+        counter(),
         constant(Reg1, octets(gateway(is_ipv6))),
         constant(Reg2, index.to_ne_bytes().to_vec()),
         Expressions::Other {

@@ -4,17 +4,21 @@
 
 use crate::netlink::fence::rule_set::RuleSet;
 use crate::netlink::kernel::nftables::{self, Change};
-use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL};
-use netlink_packet_netfilter::NetfilterProtoFamily;
+use crate::netlink::kernel::socket::NetlinkSocket;
+use netlink_packet_core::{DefaultNla, NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL, Nla};
 use netlink_packet_netfilter::nftables::{
-    ChainAttribute, ChainMessage, Expressions, Hook, InetHookNumber, ListAttribute, NfTablesMessage,
-    RuleAttribute, RuleMessage, TableAttribute, TableFlags,
+    ChainAttribute, ChainMessage, ExpressionAttribute, Expressions, Hook, InetHookNumber, ListAttribute,
+    NfTablesMessage, RuleAttribute, RuleMessage, TableAttribute, TableFlags,
 };
+use netlink_packet_netfilter::{NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily};
+use netlink_sys::protocols::NETLINK_NETFILTER;
 use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
 
 const CHAIN: &str = "divert";
+const COUNTER: &str = "counter";
+const NFTA_COUNTER_PACKETS: u16 = 2;
 /// Ahead of connection tracking, and of the host's own filters.
 const PRIORITY: i32 = -350;
 
@@ -47,6 +51,26 @@ impl OwnedTable {
         Ok(Self { family, name: name.to_owned(), rule_set })
     }
 
+    /// Returns the packets that the counters of its rules have seen.
+    pub(super) fn counted_packets(&self) -> io::Result<u64> {
+        let of_table = RuleMessage { attributes: vec![RuleAttribute::Table(self.name())] };
+        let request = nftables::message(self.family, NfTablesMessage::GetRule(of_table));
+        let rules: Vec<NetfilterMessage> = NetlinkSocket::open(NETLINK_NETFILTER)?.list(request)?;
+        let attributes = rules.into_iter().flat_map(|rule| match rule.inner {
+            NetfilterMessageInner::NfTables(NfTablesMessage::NewRule(rule)) => rule.attributes,
+            _ => Vec::new(),
+        });
+        let expressions = attributes.flat_map(|attribute| match attribute {
+            RuleAttribute::Expressions(expressions) => expressions,
+            _ => Vec::new(),
+        });
+        let parts = expressions.flat_map(|expression| match expression {
+            ListAttribute::Element(parts) => parts,
+            _ => Vec::new(),
+        });
+        Ok(parts.filter_map(packets_of_counter).sum())
+    }
+
     pub(super) fn name(&self) -> String {
         self.name.clone()
     }
@@ -62,6 +86,21 @@ impl Drop for OwnedTable {
             tracing::warn!(table = self.name, %error, "removing a table of the relay failed");
         }
     }
+}
+
+pub(super) fn counter() -> Expressions {
+    Expressions::Other { expression_type: COUNTER.to_owned(), attributes: Vec::new() }
+}
+
+fn packets_of_counter(part: ExpressionAttribute) -> Option<u64> {
+    let ExpressionAttribute::Data(Expressions::Other { expression_type, attributes }) = part else {
+        return None;
+    };
+    let mut number = [0; size_of::<u64>()];
+    let is_packets =
+        |it: &&DefaultNla| it.kind() == NFTA_COUNTER_PACKETS && it.value_len() == size_of::<u64>();
+    attributes.iter().find(is_packets).filter(|_| expression_type == COUNTER)?.emit_value(&mut number);
+    Some(u64::from_be_bytes(number))
 }
 
 fn new_chain(table: &str) -> NfTablesMessage {

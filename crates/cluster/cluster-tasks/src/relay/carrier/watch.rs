@@ -10,6 +10,8 @@ use twinsite_model::BootTime;
 
 /// The silence or delay at which a link counts as broken. A short timeout lowers it.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
+/// The connections whose common silence blames a host. Fewer may be those of one client on a bad line.
+const SHARED: usize = 3;
 const UNDELIVERED: &str = "their packets do not arrive";
 
 impl Carrier {
@@ -93,12 +95,26 @@ impl Carrier {
         let mut silent = BTreeSet::new();
         for (flow, (since, end)) in &stalled {
             let Some(path) = self.paths.get_mut(&flow.address) else { continue };
-            silent.extend(path.delivery.is_silent_since(*since).then_some(flow.address));
-            if path.delivery.record_stall(*since, *end) {
+            let is_silent = path.delivery.is_silent_since(*since);
+            silent.extend(is_silent.then_some(flow.address));
+            let is_shared = is_silent
+                && self.flows.keys().filter(|it| it.address == flow.address).nth(SHARED - 1).is_some();
+            if path.delivery.record_stall(*since, *end, is_shared) {
                 self.report(flow.address, *end, false);
             }
         }
         self.abort(|flow| stalled.contains_key(flow) || silent.contains(&flow.address), UNDELIVERED);
+    }
+
+    /// Gives up the connections that pass a forwarder whose host drops their packets.
+    pub(super) fn abort_served_by(&mut self, link: u64) {
+        let served = self.paths.iter_mut().filter(|(_, path)| path.link() == Some(link));
+        let mut addresses = Vec::new();
+        for (address, path) in served {
+            path.delivery.fault = Some(RelayEnd::Owner);
+            addresses.push(*address);
+        }
+        self.abort(|flow| addresses.contains(&flow.address), UNDELIVERED);
     }
 
     /// Tells the node at one end whether packets pass it. After a reload, another process is the carrier's node.

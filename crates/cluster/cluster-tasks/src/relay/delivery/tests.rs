@@ -122,7 +122,7 @@ fn outcome(
             it.probe();
         }
         let blamed = match (it.flow.stall(), it.path.judge(it.now, || 1)) {
-            (Some((since, end)), _) => it.path.record_stall(since, end).then_some(end),
+            (Some((since, end)), _) => it.path.record_stall(since, end, false).then_some(end),
             (None, Some(Verdict::Broken(end))) => end,
             (None, _) => continue,
         };
@@ -154,7 +154,11 @@ fn a_loss_that_begins_with_the_move_is_found_and_located() {
 fn a_later_loss_is_found_while_the_client_is_heard() {
     for loss in [Loss::OwnerOutput, Loss::CarrierInput, Loss::CarrierOutput] {
         let found = outcome(Traffic::Upload, loss, 1_000..u32::MAX);
-        assert!(found.is_some_and(|(after, _)| after.as_secs() < 5), "{loss:?}: {found:?}");
+        let blamed = (loss != Loss::OwnerOutput).then_some(RelayEnd::Carrier); // or else it is the client's own line
+        assert!(
+            found.is_some_and(|(after, end)| after.as_secs() < 5 && end == blamed),
+            "{loss:?}: {found:?}"
+        );
     }
 }
 

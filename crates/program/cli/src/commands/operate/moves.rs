@@ -38,7 +38,7 @@ pub(crate) async fn run(kind: MoveKind, arguments: &MoveArguments, close: bool) 
     };
     let begun = client.move_ip(kind, wanted).await?;
     if let Some(plan) = &begun.plan {
-        return show_plan(plan, arguments.client.json);
+        return show_plan(plan, arguments.client.json, close);
     }
     let MoveReceipt { operation: Some(operation), .. } = begun else {
         if arguments.client.json {
@@ -118,7 +118,7 @@ async fn follow(client: &Client, id: OperationId, json: bool) -> Result<Exit, Cl
     }
 }
 
-fn show_plan(plan: &v1::Plan, json: bool) -> Result<Exit, CliError> {
+fn show_plan(plan: &v1::Plan, json: bool, close: bool) -> Result<Exit, CliError> {
     let refused = !plan.refusal.is_empty();
     if json {
         output::json(&json!({
@@ -146,6 +146,12 @@ fn show_plan(plan: &v1::Plan, json: bool) -> Result<Exit, CliError> {
         }))?;
     } else {
         output::line(&plan_text(plan))?;
+        let carried = plan.carried_connections.iter().filter(|(node, _)| close && **node != plan.target_name);
+        if let count @ 1.. = carried.map(|(_, count)| u64::from(*count)).sum::<u64>() {
+            output::line(&format!(
+                "  close     up to {count} of those kept connections would reconnect too"
+            ))?;
+        }
     }
     Ok(if refused { Exit::Refused } else { Exit::Done })
 }

@@ -14,9 +14,10 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-/// Tells the successors that they need not stay.
-pub(super) const STAND_IN_VARIABLE: &str = "TWINSITE_HAS_STAND_IN";
+/// The PID of the stand-in, for its successors.
+pub(super) const STAND_IN_VARIABLE: &str = "TWINSITE_STAND_IN";
 const SUCCESSOR_POLL: Duration = Duration::from_millis(50);
+const STAND_IN_POLL: Duration = Duration::from_millis(250);
 
 /// Whether a reload that SIGHUP began is running.
 static IS_SIGNALLED: AtomicBool = AtomicBool::new(false);
@@ -56,9 +57,13 @@ fn run_reload(config_file: &Path) -> io::Result<()> {
 
 /// Whether this process must stay as a stand-in after the running reload.
 pub(super) fn needs_stand_in() -> bool {
-    let is_replaceable =
-        ["NOTIFY_SOCKET", STAND_IN_VARIABLE].iter().any(|name| std::env::var_os(name).is_some());
-    IS_SIGNALLED.load(Ordering::Relaxed) && !is_replaceable
+    IS_SIGNALLED.load(Ordering::Relaxed)
+        && std::env::var_os("NOTIFY_SOCKET").is_none()
+        && running_stand_in().is_none()
+}
+
+fn running_stand_in() -> Option<Pid> {
+    Pid::from_raw(std::env::var(STAND_IN_VARIABLE).ok()?.parse().ok()?).filter(|pid| is_running(*pid))
 }
 
 /// Passes SIGHUP, and the signal behind `ended`, to the present node. Returns when no node runs any more.
@@ -90,6 +95,16 @@ pub(super) async fn stand_in(data: &Path, ended: &CancellationToken) -> Result<(
             }
         }
     }
+}
+
+/// Cancels `ended` when this process's stand-in has exited, so that one signal stops all former processes.
+pub(super) async fn end_with_stand_in(ended: CancellationToken) -> Option<()> {
+    let stand_in = running_stand_in()?;
+    while is_running(stand_in) {
+        tokio::time::sleep(STAND_IN_POLL).await;
+    }
+    ended.cancel();
+    Some(())
 }
 
 /// A process that has exited stays listed until its parent collects it.

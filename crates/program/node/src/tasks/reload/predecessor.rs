@@ -61,6 +61,7 @@ impl Predecessor {
             is_stand_in: hangup::needs_stand_in(),
         };
         async move {
+            tokio::spawn(hangup::end_with_stand_in(ended.clone()));
             tokio::spawn(stay_guarded(this.data.clone(), this.guarded));
             if let Some(credentials) = this.host.as_ref().map(|host| host.credentials.clone()) {
                 tokio::spawn(follow_stored(this.data.clone(), credentials.membership().clone()));

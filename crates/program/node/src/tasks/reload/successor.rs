@@ -18,10 +18,10 @@ const READY_POLL: Duration = Duration::from_millis(20);
 const DETACH: &str = r#"exec 3<&0; "$@" <&3 3<&- >&2 & echo $!"#;
 
 /// Starts `program` with this process's arguments, and returns its PID once it is ready. After an error it has exited.
-pub(super) async fn start(program: &Path, data: &Path, has_stand_in: bool) -> io::Result<u32> {
+pub(super) async fn start(program: &Path, data: &Path, is_stand_in: bool) -> io::Result<u32> {
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", DETACH, "sh"]).arg(program).args(std::env::args_os().skip(1));
-    shell.envs(has_stand_in.then_some((STAND_IN_VARIABLE, "1")));
+    shell.envs(is_stand_in.then(|| (STAND_IN_VARIABLE, std::process::id().to_string())));
     let output = shell.env_remove("WATCHDOG_PID").stdout(Stdio::piped()).spawn()?.wait_with_output().await?;
     let pid: u32 = String::from_utf8_lossy(&output.stdout).trim().parse().map_err(io::Error::other)?;
     let exited = || io::Error::other("it exited");

@@ -260,8 +260,14 @@ impl RelayKernel for Host {
         }
     }
 
-    fn transmit(&self, flow: Flow, packet: &[u8]) {
+    /// The model has no firewall that could drop them.
+    fn diverted_packets(&self) -> u64 {
+        0
+    }
+
+    fn transmit(&self, flow: Flow, packet: &[u8]) -> bool {
         self.send(flow, *packet == model_packet(flow, true, RST));
+        true
     }
 
     fn reset(&self, address: IpAddr, clients: Vec<ConnectionTuple>, may: Box<dyn Fn() -> bool + Send>) {

@@ -70,8 +70,12 @@ impl RelayKernel for HostKernel {
         self.device.get().into_iter().for_each(|device| device.deliver(packet));
     }
 
-    fn transmit(&self, flow: Flow, packet: &[u8]) {
-        self.device.get().into_iter().for_each(|device| device.transmit(flow, packet));
+    fn diverted_packets(&self) -> u64 {
+        self.device.get().map_or(0, RelayDevice::diverted_packets)
+    }
+
+    fn transmit(&self, flow: Flow, packet: &[u8]) -> bool {
+        self.device.get().is_none_or(|device| device.transmit(flow, packet))
     }
 
     fn reset(&self, address: IpAddr, clients: Vec<ConnectionTuple>, may: Box<dyn Fn() -> bool + Send>) {
