@@ -10,3 +10,4 @@ mod package;
 mod participant;
 mod playbooks;
 mod rendered;
+mod trials;

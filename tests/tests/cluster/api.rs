@@ -84,7 +84,8 @@ async fn status_reports_a_missing_quorum_first(mut lab: TestCluster) {
     // Even the first request after the loss gets a response.
     let output = lab.ask(&["status"]);
     assert_eq!(output.code, 3, "{output:?}");
-    let lines: Vec<_> = output.out.lines().collect();
+    assert!(output.out.starts_with("CRITICAL: ") || output.out.starts_with("UNKNOWN: "), "{}", output.out);
+    let lines: Vec<_> = output.out.lines().skip_while(|line| !line.starts_with("NO QUORUM: ")).collect();
     assert!(lines[0].starts_with("NO QUORUM: ") && lines[0].contains(" s old"), "{}", output.out);
     for node in &all[2..] {
         assert!(lines[1].contains("missing") && lines[1].contains(node.name.as_str()), "{}", output.out);

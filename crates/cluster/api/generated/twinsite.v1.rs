@@ -66,6 +66,67 @@ pub struct State {
     /// Whether the service has no media, so that no upstream announces an address.
     #[prost(bool, tag = "19")]
     pub without_media: bool,
+    /// The newest outages, at most 64, the newest last. ListOperations returns all.
+    #[prost(message, repeated, tag = "20")]
+    pub outages: ::prost::alloc::vec::Vec<Outage>,
+    /// The running trial of a specification, or the last one.
+    #[prost(message, optional, tag = "21")]
+    pub trial: ::core::option::Option<Trial>,
+}
+/// A time in which the clients of a floating IP were not served.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Outage {
+    #[prost(string, tag = "1")]
+    pub floating_ip: ::prost::alloc::string::String,
+    /// The last evidence of service, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "2")]
+    pub began_ms: u64,
+    /// The next evidence of service; 0 while the outage lasts.
+    #[prost(uint64, tag = "3")]
+    pub ended_ms: u64,
+    /// Whether it may have begun earlier, because no leader saw its start.
+    #[prost(bool, tag = "4")]
+    pub at_least: bool,
+    /// The cause, in one line.
+    #[prost(string, tag = "5")]
+    pub cause: ::prost::alloc::string::String,
+}
+/// How much of the recent time a floating IP was served.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Availability {
+    #[prost(string, tag = "1")]
+    pub floating_ip: ::prost::alloc::string::String,
+    /// The time that is covered: 30 days, or less if the record of outages is younger.
+    #[prost(uint64, tag = "2")]
+    pub window_ms: u64,
+    /// The sum of the outages in that time.
+    #[prost(uint64, tag = "3")]
+    pub down_ms: u64,
+    /// Their number.
+    #[prost(uint32, tag = "4")]
+    pub outages: u32,
+    /// Whether `down_ms` is only a lower bound.
+    #[prost(bool, tag = "5")]
+    pub at_least: bool,
+}
+/// A change of the specification that the cluster undoes if the service fails.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Trial {
+    /// The revision at which the change was applied.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// The requester.
+    #[prost(string, tag = "2")]
+    pub by: ::prost::alloc::string::String,
+    /// Time at which a change that works is kept, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "3")]
+    pub until_ms: u64,
+    /// Unspecified while it runs.
+    #[prost(enumeration = "TrialOutcome", tag = "4")]
+    pub outcome: i32,
+    /// How the service failed; empty if it did not.
+    #[prost(string, tag = "5")]
+    pub failure: ::prost::alloc::string::String,
 }
 /// The Redis that the cluster manages for meeting servers.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -228,6 +289,9 @@ pub struct FloatingIpState {
     /// The revision at which its settings, owner or move last changed.
     #[prost(uint64, tag = "6")]
     pub revision: u64,
+    /// Only GetState sets it, from format 17 on.
+    #[prost(message, optional, tag = "7")]
+    pub availability: ::core::option::Option<Availability>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Owner {
@@ -305,9 +369,12 @@ pub struct Operation {
     /// Time from the start of the outage to the decision.
     #[prost(uint64, tag = "17")]
     pub detection_ms: u64,
-    /// Time for which new connections were not served, including the detection. Unset until the target holds the address, and for a first placement.
+    /// Length of the outage in which the move took place; 0 if there was none. Unset until that is known, and for a first placement.
     #[prost(uint64, optional, tag = "18")]
     pub outage_ms: ::core::option::Option<u64>,
+    /// Whether `outage_ms` is only a lower bound.
+    #[prost(bool, tag = "19")]
+    pub outage_at_least: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StepRecord {
@@ -662,6 +729,46 @@ impl Outcome {
         }
     }
 }
+/// How a trial ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TrialOutcome {
+    Unspecified = 0,
+    /// The service worked, and the change stays.
+    Kept = 1,
+    /// The service failed, and the former specification is back.
+    Undone = 2,
+    /// The service failed, but the former specification no longer fits the cluster.
+    Failed = 3,
+    /// A later change ended the trial. Both changes stay.
+    Superseded = 4,
+}
+impl TrialOutcome {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "TRIAL_OUTCOME_UNSPECIFIED",
+            Self::Kept => "TRIAL_OUTCOME_KEPT",
+            Self::Undone => "TRIAL_OUTCOME_UNDONE",
+            Self::Failed => "TRIAL_OUTCOME_FAILED",
+            Self::Superseded => "TRIAL_OUTCOME_SUPERSEDED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TRIAL_OUTCOME_UNSPECIFIED" => Some(Self::Unspecified),
+            "TRIAL_OUTCOME_KEPT" => Some(Self::Kept),
+            "TRIAL_OUTCOME_UNDONE" => Some(Self::Undone),
+            "TRIAL_OUTCOME_FAILED" => Some(Self::Failed),
+            "TRIAL_OUTCOME_SUPERSEDED" => Some(Self::Superseded),
+            _ => None,
+        }
+    }
+}
 /// How a drill ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -710,7 +817,7 @@ pub struct Event {
     pub text: ::prost::alloc::string::String,
     #[prost(
         oneof = "event::Event",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 60, 61, 62, 63, 64, 65"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 60, 61, 62, 63, 64, 65, 66, 67"
     )]
     pub event: ::core::option::Option<event::Event>,
 }
@@ -797,6 +904,12 @@ pub mod event {
         /// The cluster's time was set to the leader's clock.
         #[prost(message, tag = "65")]
         ClockCorrected(super::ClockCorrected),
+        /// An outage has lasted for a while, or has ended.
+        #[prost(message, tag = "66")]
+        Outage(super::Outage),
+        /// A trial of a specification began or ended.
+        #[prost(message, tag = "67")]
+        Trial(super::Trial),
     }
 }
 /// The cluster has a new server certificate.
@@ -889,8 +1002,12 @@ pub struct CertificateWithdrawn {
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SpecApplied {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SpecApplied {
+    /// The requester.
+    #[prost(string, tag = "1")]
+    pub by: ::prost::alloc::string::String,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TicketKeyRotated {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1306,13 +1423,48 @@ pub struct ClusterHealth {
     /// The responding node's links to the nodes in `hears`.
     #[prost(message, repeated, tag = "14")]
     pub links: ::prost::alloc::vec::Vec<Link>,
-    /// The most important fact. A node that does not lead knows only whether there is a quorum.
+    /// The most important fact. A node that does not lead knows it only without a quorum.
     #[prost(message, optional, tag = "15")]
     pub headline: ::core::option::Option<Headline>,
     /// The responding node's own faults, such as a wrong clock: one line each, with cause and remedy. Every node can
     /// report these, also without a quorum.
     #[prost(string, repeated, tag = "16")]
     pub diagnosis: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Everything that is wrong, one entry for each cause, the most important first. The leader sets them. So does any
+    /// node that knows of no quorum.
+    #[prost(message, repeated, tag = "17")]
+    pub problems: ::prost::alloc::vec::Vec<Problem>,
+}
+/// A cause, with all that follows from it. Its wording may change. Commands stand between backticks.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Problem {
+    /// WARNING, or CRITICAL if users notice it.
+    #[prost(enumeration = "Severity", tag = "1")]
+    pub severity: i32,
+    /// The cause, in one line.
+    #[prost(string, tag = "2")]
+    pub title: ::prost::alloc::string::String,
+    /// What users notice.
+    #[prost(string, tag = "3")]
+    pub effect: ::prost::alloc::string::String,
+    /// The next step.
+    #[prost(string, tag = "4")]
+    pub remedy: ::prost::alloc::string::String,
+    /// What follows from the cause, one line each.
+    #[prost(string, repeated, tag = "5")]
+    pub consequences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The floating IP that it concerns; empty if there is none, or several.
+    #[prost(string, tag = "6")]
+    pub floating_ip: ::prost::alloc::string::String,
+    /// The names of the raised alarms that it explains.
+    #[prost(string, repeated, tag = "7")]
+    pub alarms: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The call that helps, if there is one.
+    #[prost(enumeration = "Repair", tag = "8")]
+    pub repair: i32,
+    /// With REPAIR_ROLLBACK: the revision of the specification to restore.
+    #[prost(uint64, tag = "9")]
+    pub spec_revision: u64,
 }
 /// The most important fact about the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1761,6 +1913,43 @@ impl Consistency {
             "CONSISTENCY_UNSPECIFIED" => Some(Self::Unspecified),
             "CONSISTENCY_LINEARIZABLE" => Some(Self::Linearizable),
             "CONSISTENCY_LOCAL" => Some(Self::Local),
+            _ => None,
+        }
+    }
+}
+/// A call that ends a problem.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Repair {
+    Unspecified = 0,
+    Resume = 1,
+    ResetBreaker = 2,
+    Failover = 3,
+    /// ApplySpec with an earlier specification.
+    Rollback = 4,
+}
+impl Repair {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "REPAIR_UNSPECIFIED",
+            Self::Resume => "REPAIR_RESUME",
+            Self::ResetBreaker => "REPAIR_RESET_BREAKER",
+            Self::Failover => "REPAIR_FAILOVER",
+            Self::Rollback => "REPAIR_ROLLBACK",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "REPAIR_UNSPECIFIED" => Some(Self::Unspecified),
+            "REPAIR_RESUME" => Some(Self::Resume),
+            "REPAIR_RESET_BREAKER" => Some(Self::ResetBreaker),
+            "REPAIR_FAILOVER" => Some(Self::Failover),
+            "REPAIR_ROLLBACK" => Some(Self::Rollback),
             _ => None,
         }
     }
@@ -2497,6 +2686,9 @@ pub struct ListOperationsResponse {
     /// Set if there are more moves. Pass it as `after` in the next request.
     #[prost(uint64, tag = "3")]
     pub next: u64,
+    /// The outages of the last 30 days, with or without a move. Only the first page has them.
+    #[prost(message, repeated, tag = "4")]
+    pub outages: ::prost::alloc::vec::Vec<Outage>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetLedgerRequest {
@@ -2510,6 +2702,9 @@ pub struct GetLedgerResponse {
     pub rows: ::prost::alloc::vec::Vec<LedgerRow>,
     #[prost(uint64, tag = "2")]
     pub revision: u64,
+    /// One entry for each floating IP, from format 17 on.
+    #[prost(message, repeated, tag = "3")]
+    pub availability: ::prost::alloc::vec::Vec<Availability>,
 }
 /// Failover statistics of the moves with one trigger.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2525,7 +2720,7 @@ pub struct LedgerRow {
     /// Time from the decision to the end of the move.
     #[prost(message, optional, tag = "4")]
     pub whole: ::core::option::Option<Spread>,
-    /// The handover and the detection together: the time for which new connections were not served.
+    /// The time in which clients were not served, including the detection.
     #[prost(message, optional, tag = "5")]
     pub outage: ::core::option::Option<Spread>,
 }
@@ -4416,6 +4611,10 @@ pub struct ApplySpecRequest {
     /// Apply it even if no node could then serve a floating IP.
     #[prost(bool, tag = "3")]
     pub force: bool,
+    /// Length of a trial, in milliseconds, from a second to a day. If the change makes the service fail within that time, the
+    /// cluster restores the former specification. It needs format 17; a leader before version 0.17 ignores this field.
+    #[prost(uint64, optional, tag = "4")]
+    pub trial_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ApplySpecResponse {
@@ -4458,12 +4657,15 @@ pub struct CheckSpecResponse {
     /// The differences from the current specification.
     #[prost(message, repeated, tag = "3")]
     pub changes: ::prost::alloc::vec::Vec<SpecChange>,
-    /// Settings that are valid but unwise, one per line.
+    /// Settings that are valid but unwise, and new addresses that do not respond, one per line.
     #[prost(string, repeated, tag = "4")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The revision of the current specification. Pass it as `expected_spec_revision` to apply exactly these changes.
     #[prost(uint64, tag = "5")]
     pub spec_revision: u64,
+    /// The routes that have a working upstream now, and would have none. ApplySpec accepts such a change.
+    #[prost(string, repeated, tag = "6")]
+    pub broken_routes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListSpecsRequest {
@@ -5633,6 +5835,21 @@ pub struct HostCheck {
     >,
     #[prost(message, repeated, tag = "11")]
     pub deliveries: ::prost::alloc::vec::Vec<TestDelivery>,
+    /// For each upstream that `spec_json` adds or probes differently, the error of one probe; empty if it passed.
+    #[prost(map = "string, string", tag = "12")]
+    pub upstream_probes: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// For each node to which `spec_json` gives another peer address, the error of one connection; empty if it succeeded.
+    #[prost(map = "string, string", tag = "13")]
+    pub peer_probes: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Whether the host's node.toml still has `bootstrap = true`.
+    #[prost(bool, tag = "14")]
+    pub bootstrap: bool,
 }
 /// The result of a test notification.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -87,6 +87,9 @@ pub trait ApiBackend: Send + Sync + 'static {
     fn me(&self) -> (NodeId, NodeName);
     /// The newest state applied here.
     fn local_state(&self) -> Arc<State>;
+
+    /// Returns the time on this node's wall clock.
+    fn now(&self) -> twinsite_model::WallTime;
     /// Fails unless this node leads. The error names the leader, if it is reachable.
     fn require_leader(&self) -> Result<(), ApiError>;
     /// Returns the settings for forwarded calls; `None` while a member is too old to accept them.

@@ -1,9 +1,10 @@
 //! Events as text for operators.
 
-use crate::{Client, v1};
+use crate::view::outage_length;
+use crate::{Client, convert, v1};
 use std::collections::BTreeMap;
 use twinsite_diagnostics::one_line;
-use twinsite_model::{Event, NodeId, State, event};
+use twinsite_model::{Event, NodeId, Outage, State, Trial, TrialOutcome, event};
 
 impl v1::Severity {
     /// Returns the name in output and metrics.
@@ -52,7 +53,7 @@ impl NodeNames {
     /// Adds the nodes that these events put, which needs a call.
     pub async fn follow(&mut self, client: &Client, events: &[Event]) {
         let is_new = |event: &Event| matches!(event, Event::NodePut(node) if !self.0.contains_key(node));
-        if events.iter().any(|event| is_new(event) || *event == Event::SpecApplied)
+        if events.iter().any(|event| is_new(event) || matches!(event, Event::SpecApplied { .. }))
             && let Ok(v1::GetStateResponse { state: Some(state), .. }) = client.state().await
         {
             self.0.extend(Self::of(&state).0);
@@ -70,6 +71,26 @@ impl NodeNames {
     }
 }
 
+/// Describes the state of a trial in one line.
+pub fn describe_trial(Trial { by, until, outcome, failure, .. }: &Trial) -> String {
+    let failure = one_line(failure);
+    match outcome {
+        None => format!("the change by {by} is on trial until {until}"),
+        Some(TrialOutcome::Kept) => format!("the change by {by} has passed its trial, and stays"),
+        Some(TrialOutcome::Undone) => {
+            format!("the change by {by} failed its trial, and was undone: {failure}")
+        }
+        Some(TrialOutcome::Failed) => {
+            format!(
+                "the change by {by} failed its trial, but the former specification no longer fits: {failure}"
+            )
+        }
+        Some(TrialOutcome::Superseded) => {
+            format!("a later change ended the trial of the change by {by}; both stay")
+        }
+    }
+}
+
 /// Describes an event in one line.
 pub fn describe_event(names: &NodeNames, event: &Event) -> String {
     describe_event_with(&|node| names.name(node), event)
@@ -78,7 +99,16 @@ pub fn describe_event(names: &NodeNames, event: &Event) -> String {
 /// Like [`describe_event`], with any source of names.
 pub fn describe_event_with(name: &dyn Fn(NodeId) -> String, event: &Event) -> String {
     match event {
-        Event::SpecApplied => "a new specification was applied".to_owned(),
+        Event::SpecApplied { by } if by.is_empty() => "a new specification was applied".to_owned(),
+        Event::SpecApplied { by } => format!("a new specification was applied by {by}"),
+        Event::TrialChanged(trial) => describe_trial(trial),
+        Event::OutageRecorded(Outage { ip, began, ended: None, cause, .. }) => {
+            format!("{ip}: DOWN since {began}: {}", one_line(cause))
+        }
+        Event::OutageRecorded(outage) => {
+            let length = outage_length(convert::outage_to_pb(outage).length_ms(0), outage.is_lower_bound);
+            format!("{}: served again after an outage of {length}: {}", outage.ip, one_line(&outage.cause))
+        }
         Event::RedisGivenUp { .. }
         | Event::RedisFenced { .. }
         | Event::RedisAppointed { .. }

@@ -2,8 +2,8 @@
 
 use crate::v1;
 use std::collections::{BTreeMap, BTreeSet};
-use twinsite_model::spec::NodeSpec;
-use twinsite_model::{ClusterSpec, NodeId};
+use twinsite_model::spec::{NodeSpec, RouteSpec, UpstreamSpec};
+use twinsite_model::{ClusterSpec, NodeId, State, UpstreamName, Verdict};
 
 type Host<'a> = (&'a NodeSpec, &'a v1::HostCheck);
 
@@ -72,6 +72,59 @@ pub(crate) fn unservable(wanted: &ClusterSpec, checks: &[v1::HostCheck]) -> Opti
             ip.name
         ))
     })
+}
+
+/// Returns the error of the probes of an upstream or a peer, with the probing nodes. A single success outweighs them.
+fn failure<'c>(
+    checks: &'c [v1::HostCheck],
+    result: impl Fn(&'c v1::HostCheck) -> Option<&'c String>,
+) -> Option<String> {
+    let results: Vec<_> =
+        checks.iter().filter_map(|check| Some((check.node_name.as_str(), result(check)?))).collect();
+    let (_, error) = results.first().filter(|_| results.iter().all(|(_, error)| !error.is_empty()))?;
+    let nodes: Vec<_> = results.iter().map(|(node, _)| *node).collect();
+    Some(format!("from {}: {error}", nodes.join(", ")))
+}
+
+/// Returns a line for each new address of an upstream or a node that no node reaches.
+pub(crate) fn failed_probes(wanted: &ClusterSpec, checks: &[v1::HostCheck]) -> Vec<String> {
+    let upstreams = wanted.upstreams.iter().filter_map(|UpstreamSpec { name, address, .. }| {
+        let failure = failure(checks, |check| check.upstream_probes.get(name.as_str()))?;
+        Some(format!("upstream {name} ({address}) fails its probe {failure}"))
+    });
+    let peers = wanted.nodes.iter().filter_map(|NodeSpec { name, peer, .. }| {
+        let failure = failure(checks, |check| check.peer_probes.get(name.as_str()))?;
+        Some(format!("the new `peer` of {name} ({peer}) does not respond {failure}; the node is cut off until it listens there"))
+    });
+    upstreams.chain(peers).collect()
+}
+
+/// Returns the routes that have a healthy upstream now, and would have none that works.
+pub(crate) fn broken_routes(state: &State, wanted: &ClusterSpec, checks: &[v1::HostCheck]) -> Vec<String> {
+    let Some(now) = &state.spec else { return Vec::new() };
+    let is_used = |route: &RouteSpec, name: &UpstreamName| {
+        let responds_itself = route.files.is_some() || route.redirect.is_some() || route.respond.is_some();
+        route.upstreams.contains(name) || (route.upstreams.is_empty() && !responds_itself)
+    };
+    let works = |upstream: &UpstreamSpec| {
+        let name = upstream.name.as_str();
+        if checks.iter().any(|check| check.upstream_probes.contains_key(name)) {
+            failure(checks, |check| check.upstream_probes.get(name)).is_none()
+        } else {
+            now.upstream(&upstream.name) != Some(upstream)
+                || state.verdict(&upstream.name) != Verdict::Unhealthy
+        }
+    };
+    let is_served = |route: &&RouteSpec| {
+        let former = now.routes.iter().find(|former| former.name == route.name);
+        let mut healthy = now.upstreams.iter().filter(|it| state.verdict(&it.name) == Verdict::Healthy);
+        former.is_some_and(|former| healthy.any(|it| is_used(former, &it.name)))
+    };
+    let breaks = |route: &&RouteSpec| {
+        let mut used = wanted.upstreams.iter().filter(|it| is_used(route, &it.name)).peekable();
+        used.peek().is_some() && !used.any(works)
+    };
+    wanted.routes.iter().filter(breaks).filter(is_served).map(|route| route.name.to_string()).collect()
 }
 
 #[cfg(test)]

@@ -117,6 +117,42 @@ impl<'a> ClusterView<'a> {
         self.explanation(ip)?.failover.as_ref().filter(|forecast| forecast.possible.is_some())
     }
 
+    /// Returns the problems according to the leader, or to a node without a quorum.
+    pub fn problems(&self) -> &'a [v1::Problem] {
+        self.health().map_or(&[], |health| &health.problems)
+    }
+
+    /// Removes the reason at the end of a line if a problem states it already.
+    pub fn without_known_reason<'t>(&self, line: &'t str) -> &'t str {
+        let mut known =
+            self.problems().iter().flat_map(|it| std::iter::once(&it.title).chain(&it.consequences));
+        let Some((head, reason)) = line.split_once(": ") else { return line };
+        // A problem about upstreams has the error of a probe, and a node's own line only refers to that.
+        let is_about_upstreams = reason.contains("`twinsite upstream list`");
+        let is_known = known.any(|text| {
+            text.rsplit_once(": ").is_some_and(|(_, end)| reason.ends_with(end))
+                || (is_about_upstreams && text.starts_with("No upstream is healthy"))
+        });
+        if is_known { head } else { line }
+    }
+
+    /// Returns the reasons against a failover as one line.
+    pub fn why_no_failover(&self, forecast: &v1::Forecast) -> String {
+        forecast.why_not.iter().map(|line| self.without_known_reason(line)).collect::<Vec<_>>().join("; ")
+    }
+
+    /// Whether a node other than the owner could take an address now, if an operator asked.
+    pub fn has_able_standby(&self, ip: &v1::FloatingIpState) -> bool {
+        let owner = ip.owner.as_ref().map(|owner| owner.node);
+        let mut candidates = self.explanation(&ip.name).into_iter().flat_map(|it| &it.candidates);
+        candidates.any(|it| Some(it.node) != owner && it.rank.is_some() && it.grade != "dead")
+    }
+
+    /// Returns the recorded outage of an address that still lasts.
+    pub fn running_outage(&self, ip: &str) -> Option<&'a v1::Outage> {
+        self.state.outages.iter().find(|outage| outage.floating_ip == ip && outage.ended_ms == 0)
+    }
+
     /// Lists the sources that disagree with the committed owner.
     pub fn disagreements(&self, ip: &v1::FloatingIpState) -> Vec<String> {
         let Some(truth) = self.truth(&ip.name) else { return Vec::new() };
@@ -140,6 +176,71 @@ impl v1::Operation {
         let known = convert::kind(self.kind()).ok().zip(convert::reason(self.reason()).ok());
         known.map_or("move", |(kind, reason)| kind.title(reason))
     }
+}
+
+impl v1::CheckHostsResponse {
+    /// Returns a warning if hosts may still found a cluster. It is no difference, because a new cluster has it too.
+    pub fn bootstrap_warning(&self) -> Option<String> {
+        let founders: Vec<_> =
+            self.hosts.iter().filter(|host| host.bootstrap).map(|host| &*host.node_name).collect();
+        (!founders.is_empty()).then(|| {
+            format!(
+                "{}: remove `bootstrap = true` from node.toml, or hosts that lose their disks can found a second cluster",
+                founders.join(", ")
+            )
+        })
+    }
+}
+
+impl v1::Outage {
+    /// Returns its length so far.
+    pub const fn length_ms(&self, now_ms: u64) -> u64 {
+        (if self.ended_ms == 0 { now_ms } else { self.ended_ms }).saturating_sub(self.began_ms)
+    }
+}
+
+impl v1::Availability {
+    /// Returns the share of the time in which the address was served.
+    #[expect(clippy::cast_precision_loss, reason = "30 days have far fewer milliseconds than a float holds")]
+    pub fn percent(&self) -> f64 {
+        100.0 - 100.0 * self.down_ms.min(self.window_ms) as f64 / self.window_ms.max(1) as f64
+    }
+
+    /// Describes the availability. It is rounded down, so that only a time without an outage has 100 %.
+    pub fn text(&self) -> String {
+        let window = duration(self.window_ms);
+        if self.outages == 0 {
+            return format!("100 % in the last {window}: no outage");
+        }
+        let (bound, percent) =
+            (if self.at_least { "at most " } else { "" }, (self.percent() * 1e4).floor() / 1e4);
+        let outages = if self.outages == 1 {
+            "1 outage of".to_owned()
+        } else {
+            format!("{} outages, together", self.outages)
+        };
+        format!(
+            "{bound}{percent} % in the last {window}: {outages} {}",
+            outage_length(self.down_ms, self.at_least)
+        )
+    }
+}
+
+/// Formats a duration in its largest unit.
+pub fn duration(ms: u64) -> String {
+    match ms {
+        0..1_000 => format!("{ms} ms"),
+        1_000..10_000 => format!("{}.{} s", ms / 1_000, ms % 1_000 / 100),
+        10_000..120_000 => format!("{} s", ms / 1_000),
+        120_000..7_200_000 => format!("{} min", ms / 60_000),
+        7_200_000..172_800_000 => format!("{} h", ms / 3_600_000),
+        _ => format!("{} days", ms / 86_400_000),
+    }
+}
+
+/// Formats the length of an outage, which may be a lower bound.
+pub fn outage_length(ms: u64, at_least: bool) -> String {
+    format!("{}{}", if at_least { "at least " } else { "" }, duration(ms))
 }
 
 impl v1::Forecast {

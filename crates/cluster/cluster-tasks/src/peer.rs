@@ -4,4 +4,5 @@ pub(crate) mod peer_requests;
 pub(crate) mod peers;
 pub(crate) mod ping;
 pub(crate) mod quorum;
+mod quorum_gaps;
 pub(crate) mod report;

@@ -250,6 +250,11 @@ impl Controller {
         self.leader_term.iter().flat_map(|leader_term| leader_term.alarms.iter().cloned()).collect()
     }
 
+    /// Sets the nodes that have a vote in the consensus. Without this, all voters of the specification count.
+    pub fn set_voters(&mut self, voters: BTreeSet<NodeId>) {
+        self.index.voters = voters;
+    }
+
     /// Takes over the last leader's alarms, before [`Input::BecameLeader`].
     pub fn inherit_alarms(&mut self, alarms: BTreeMap<&'static str, u32>) {
         self.inherited_alarms = alarms;

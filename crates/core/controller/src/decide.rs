@@ -30,6 +30,10 @@ impl Controller {
     ) {
         let (Some(spec), Some(_)) = (&state.spec, &self.leader_term) else { return };
         let mut round = EvaluationPass { controller: self, now, wall, state, spec, effects, wake: None };
+        if !matches!(affected, EvaluationScope::Nothing) {
+            // The end of an outage enters the log before the end of its move.
+            round.outages();
+        }
         match affected {
             EvaluationScope::Nothing => {}
             EvaluationScope::Addresses(seen) => {
@@ -54,6 +58,7 @@ impl Controller {
                 round.verdicts();
                 round.maintenance();
                 round.alarms();
+                round.trial();
                 round.leadership();
             }
         }
@@ -315,8 +320,7 @@ impl EvaluationPass<'_> {
         // Kept out of `conditions`, because those forbid drills.
         conditions.extend(certificates::alarm(&view));
         conditions.extend(certificates::order_alarms(&view));
-        let (heard, missing) = alarms::voters(&view, self.controller.me);
-        if heard.len() <= missing.len() {
+        if !alarms::hears_majority(&view, self.controller.me) {
             // The others may have another leader, and this node's state may be outdated.
             conditions.retain(|alarm| !alarm.is_critical() || view.leader_term.alarms.contains(alarm));
         }
@@ -347,6 +351,37 @@ impl EvaluationPass<'_> {
         self.effects
             .extend(raised.into_iter().map(|alarm| ControllerEffect::Notice(Notice::AlarmRaised(alarm))));
         self.wake_at(Some(now + pause));
+    }
+
+    /// Measures the outages, and records them.
+    fn outages(&mut self) {
+        let Some(leader_term) = &mut self.controller.leader_term else { return };
+        let mut meter = std::mem::take(&mut leader_term.outages);
+        let Some(view) = self.view() else { return };
+        let next = meter.measure(&view, self.controller.me);
+        let command =
+            view.leader_term.may_propose(self.now, &Subject::Outages).then(|| meter.command()).flatten();
+        if let Some(leader_term) = &mut self.controller.leader_term {
+            leader_term.outages = meter;
+        }
+        self.wake_at(Some(next));
+        if let Some(command) = command {
+            self.propose(&Subject::Outages, vec![command]);
+        }
+    }
+
+    /// Keeps or undoes the specification that is on trial.
+    fn trial(&mut self) {
+        let Some(view) = self.view().filter(|view| view.state.running_trial().is_some()) else { return };
+        let mut judge = view.leader_term.trial;
+        let command = judge.judge(&view, self.controller.me);
+        if let Some(leader_term) = &mut self.controller.leader_term {
+            leader_term.trial = judge;
+        }
+        self.wake_at(Some(judge.next_judgement));
+        if let Some(command) = command {
+            self.propose(&Subject::Trial, vec![command]);
+        }
     }
 
     fn leadership(&mut self) {

@@ -3,6 +3,8 @@
 pub(crate) mod drills;
 pub(crate) mod format;
 pub(crate) mod leadership;
+pub(crate) mod outages;
 pub(crate) mod pause;
 pub(crate) mod records;
 pub(crate) mod rooms;
+pub(crate) mod trials;

@@ -4,6 +4,7 @@ pub(crate) mod clock;
 pub(crate) mod grade;
 pub(crate) mod index;
 pub(crate) mod leader_term;
+pub(crate) mod service;
 pub(crate) mod site_health;
 pub(crate) mod verdicts;
 pub(crate) mod view;

@@ -8,3 +8,5 @@ pub(crate) mod headline;
 pub(crate) mod notice;
 pub(crate) mod plan;
 pub(crate) mod prediction;
+pub(crate) mod problems;
+pub mod wording;

@@ -26,6 +26,8 @@ pub use feedback::headline::{Headline, Severity, Summary};
 pub use feedback::notice::{Alarm, Decision, Drift, Notice, Obstacle};
 pub use feedback::plan::{MovePlanStep, Plan, keeps_connections};
 pub use feedback::prediction::Prediction;
+pub use feedback::problems::{Cause, Problem, Repair};
+pub use feedback::wording;
 pub use input::{CallId, ControllerEffect, Input, ProposalFailure, ProposalId, QuorumRoundError, RoundId};
 pub use lease::messages::{Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal};
 pub use lease::{LeaseClient, LeaseClientAction, LeaseClientInput, LeaseStopReason};
@@ -36,5 +38,5 @@ pub use report::CertificateView;
 pub use report::{
     AnnouncedView, EndpointView, FaultKind, FloatingIpView, HealthDigest, LoadView, MediaView, NodeFaults,
     NodeReport, ObserverView, OutsideView, PathFault, PathQuality, PathView, ProviderDigest, ProviderView,
-    RedisRole, RedisServerView, RedisView, RoutingView, StoreView, UpstreamView, VoteChanges,
+    QuorumGap, RedisRole, RedisServerView, RedisView, RoutingView, StoreView, UpstreamView, VoteChanges,
 };

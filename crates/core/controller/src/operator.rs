@@ -188,6 +188,22 @@ pub enum OperatorRefusal {
 }
 
 impl OperatorRefusal {
+    /// Returns the message with the name of each node in place of its number.
+    pub fn with_names(&self, state: &twinsite_model::State) -> String {
+        match self {
+            Self::UnknownNode(node)
+            | Self::AlreadyOwner(node)
+            | Self::OwnerNotHeard(node)
+            | Self::AttestedNodeHeard(node) => {
+                self.to_string().replacen(&format!("node {node}"), &state.node_name(*node), 1)
+            }
+            Self::Refused(refusal) => refusal.with_names(|node| state.node_name(node)),
+            _ => self.to_string(),
+        }
+    }
+}
+
+impl OperatorRefusal {
     /// Whether the unchanged request may succeed later, or at the leader.
     pub fn retryable(&self) -> bool {
         match self {

@@ -84,6 +84,9 @@ impl Controller {
         }
         if done {
             leader_term.succeeded(&pending.subject);
+            if pending.subject == Subject::Outages {
+                leader_term.outages.recorded();
+            }
             if let Some(ip) = pending.calls_off {
                 leader_term.called_off.insert(ip, now);
             }

@@ -86,6 +86,17 @@ pub struct NodeReport {
     pub provider_requests: Box<RequestLog>,
     /// The node's lesser faults.
     pub faults: NodeFaults,
+    /// The node's running or recent time without a quorum.
+    pub quorum_gap: Option<QuorumGap>,
+}
+
+/// A time in which a node knew of no quorum and served no address. It includes a time in which the node was off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct QuorumGap {
+    /// Time since its start.
+    pub began: Duration,
+    /// Time since its end; zero while it lasts.
+    pub ended: Duration,
 }
 
 /// A node's health vote for one upstream, with rise and fall applied.
@@ -319,6 +330,7 @@ impl NodeReport {
             certificate: None,
             provider_requests: Box::default(),
             faults: NodeFaults::new(),
+            quorum_gap: None,
         }
     }
 }

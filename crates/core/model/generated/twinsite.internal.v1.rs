@@ -23,7 +23,7 @@ pub struct LogProposal {
     /// The command. Required.
     #[prost(
         oneof = "log_proposal::Command",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62, 63"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62, 63, 64, 65, 66"
     )]
     pub command: ::core::option::Option<log_proposal::Command>,
 }
@@ -146,7 +146,62 @@ pub mod log_proposal {
         /// Since format 14. Sets the cluster's time.
         #[prost(message, tag = "63")]
         CorrectClock(super::CorrectClock),
+        /// Since format 17. Records the start or the end of outages.
+        #[prost(message, tag = "64")]
+        RecordOutages(super::RecordOutages),
+        /// Since format 17. Replaces the specification, and begins a trial.
+        #[prost(message, tag = "65")]
+        TrySpec(super::TrySpec),
+        /// Since format 17. Ends a trial.
+        #[prost(message, tag = "66")]
+        EndTrial(super::EndTrial),
     }
+}
+/// Records the start or the end of outages.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecordOutages {
+    /// The outages. Those of one floating IP are in order.
+    #[prost(message, repeated, tag = "1")]
+    pub outages: ::prost::alloc::vec::Vec<LogOutage>,
+}
+/// A time in which the clients of a floating IP were not served.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogOutage {
+    /// The floating IP's name.
+    #[prost(string, tag = "1")]
+    pub ip: ::prost::alloc::string::String,
+    /// The last evidence of service, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "2")]
+    pub began_ms: u64,
+    /// The next evidence of service; absent while the outage lasts.
+    #[prost(uint64, optional, tag = "3")]
+    pub ended_ms: ::core::option::Option<u64>,
+    /// Whether it may have begun earlier.
+    #[prost(bool, tag = "4")]
+    pub lower_bound: bool,
+    /// The cause, in one line.
+    #[prost(string, tag = "5")]
+    pub cause: ::prost::alloc::string::String,
+}
+/// Replaces the specification, and begins a trial.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrySpec {
+    /// A ClusterSpec. Required.
+    #[prost(message, optional, tag = "1")]
+    pub spec: ::core::option::Option<SpecJson>,
+    /// Length of the trial, in nanoseconds.
+    #[prost(uint64, tag = "2")]
+    pub duration_ns: u64,
+}
+/// Ends a trial.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndTrial {
+    /// The revision at which it began.
+    #[prost(uint64, tag = "1")]
+    pub trial: u64,
+    /// How the service failed. The former specification then returns.
+    #[prost(string, optional, tag = "2")]
+    pub failure: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The revision of a part of the state.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -786,6 +841,34 @@ pub struct Snapshot {
     /// Since format 16. The names that removed nodes had.
     #[prost(message, repeated, tag = "36")]
     pub retired_names: ::prost::alloc::vec::Vec<SnapshotRetiredName>,
+    /// Since format 17. Time from which the record of outages is complete.
+    #[prost(uint64, tag = "37")]
+    pub outages_since_ms: u64,
+    /// Since format 17. The recent outages.
+    #[prost(message, repeated, tag = "38")]
+    pub outages: ::prost::alloc::vec::Vec<LogOutage>,
+    /// Since format 17. The running trial, or the last one.
+    #[prost(message, optional, tag = "39")]
+    pub trial: ::core::option::Option<SnapshotTrial>,
+}
+/// A trial of a specification.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotTrial {
+    /// The revision at which its specification was applied.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// The requester.
+    #[prost(string, tag = "2")]
+    pub by: ::prost::alloc::string::String,
+    /// Time at which a change that works is kept.
+    #[prost(uint64, tag = "3")]
+    pub until_ms: u64,
+    /// How it ended.
+    #[prost(enumeration = "LogTrialOutcome", tag = "4")]
+    pub outcome: i32,
+    /// How the service failed; empty if it did not.
+    #[prost(string, tag = "5")]
+    pub failure: ::prost::alloc::string::String,
 }
 /// The name of a removed node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1286,6 +1369,47 @@ pub struct SnapshotRequest {
     /// Since format 12. Digest of the call: 16 bytes, or none.
     #[prost(bytes = "vec", tag = "3")]
     pub digest: ::prost::alloc::vec::Vec<u8>,
+}
+/// How a trial ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum LogTrialOutcome {
+    /// It still runs.
+    Unspecified = 0,
+    /// The change stays.
+    Kept = 1,
+    /// The former specification is back.
+    Undone = 2,
+    /// The service failed, but the former specification no longer fits the cluster.
+    Failed = 3,
+    /// A later change ended the trial.
+    Superseded = 4,
+}
+impl LogTrialOutcome {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "LOG_TRIAL_OUTCOME_UNSPECIFIED",
+            Self::Kept => "LOG_TRIAL_OUTCOME_KEPT",
+            Self::Undone => "LOG_TRIAL_OUTCOME_UNDONE",
+            Self::Failed => "LOG_TRIAL_OUTCOME_FAILED",
+            Self::Superseded => "LOG_TRIAL_OUTCOME_SUPERSEDED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "LOG_TRIAL_OUTCOME_UNSPECIFIED" => Some(Self::Unspecified),
+            "LOG_TRIAL_OUTCOME_KEPT" => Some(Self::Kept),
+            "LOG_TRIAL_OUTCOME_UNDONE" => Some(Self::Undone),
+            "LOG_TRIAL_OUTCOME_FAILED" => Some(Self::Failed),
+            "LOG_TRIAL_OUTCOME_SUPERSEDED" => Some(Self::Superseded),
+            _ => None,
+        }
+    }
 }
 /// Whether a write waits for a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -8,12 +8,14 @@ mod drills;
 mod history;
 mod members;
 mod operations;
+mod outages;
 mod provider_calls;
 mod redis;
 mod refusal;
 mod requests;
 mod sessions;
 mod specification;
+mod trials;
 mod upstreams;
 
 pub use drills::DrillBlock;
@@ -69,11 +71,12 @@ impl State {
             Ok((effect @ (Effect::Unchanged | Effect::Repeated(_)), _)) => {
                 self.applied(Vec::new(), Ok(effect))
             }
-            Ok((effect, events)) => {
+            Ok((effect, mut events)) => {
                 if events.is_empty() && matches!(effect, Effect::Placed(_)) {
                     return self.applied(events, Ok(effect));
                 }
                 self.revision = Revision(index);
+                events.extend(self.supersede_trial());
                 self.settle_spec(self.revision);
                 self.record_object_revisions(former_spec.as_ref(), &events);
                 if let Some(request) = &proposal.request {
@@ -99,6 +102,9 @@ impl State {
         let by = &proposal.by;
         match &proposal.command {
             Command::ApplySpec { spec } => self.apply_spec(revision, spec, by),
+            Command::TrySpec { spec, duration } => self.try_spec(revision, spec, by, *duration),
+            Command::EndTrial { trial, failure } => Ok(self.end_trial(revision, *trial, failure.as_deref())),
+            Command::RecordOutages { outages } => Ok(self.record_outages(outages)),
             Command::PutNode { node } => self.put_node(revision, node),
             Command::RetireNode { node } => self.retire_node(revision, *node, proposal.by_node()),
             Command::RaiseFormat { format } => self.raise_format(*format),

@@ -13,6 +13,7 @@ use crate::redis::RedisCommand;
 use crate::request::{Precondition, RequestId};
 use crate::spec::{ClusterSpec, NodeSpec};
 use crate::state::Verdict;
+use crate::state::outage::Outage;
 use crate::state::provider_call::ProviderCallOutcome;
 use crate::state::ticket_keys::TicketSecret;
 use crate::time::WallTime;
@@ -301,6 +302,17 @@ pub enum Command {
         /// The new time.
         to: WallTime,
     },
+    /// Records the start or the end of outages.
+    RecordOutages { outages: Vec<Outage> },
+    /// Replaces the specification, and begins a trial of this length.
+    TrySpec { spec: Arc<ClusterSpec>, duration: Duration },
+    /// Ends a trial. It has no effect after a later change of the specification.
+    EndTrial {
+        /// The revision at which it began.
+        trial: Revision,
+        /// How the service failed. The former specification then returns.
+        failure: Option<String>,
+    },
 }
 
 /// A verdict to record.
@@ -334,6 +346,8 @@ impl Command {
             }
             // A late member with an older program must stop at this entry, because it would refuse it.
             Self::RaiseFormat { format } if *format >= Format::EXCLUSIONS => *format,
+            Self::RecordOutages { .. } | Self::EndTrial { .. } => Format::EXCLUSIONS,
+            Self::TrySpec { spec, .. } => spec.required_format().max(Format::EXCLUSIONS),
             Self::ApplySpec { spec } => spec.required_format(),
             Self::PutNode { node } => node.required_format(),
             // No wildcard, so that a new command does not compile without its format.

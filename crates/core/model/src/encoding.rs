@@ -15,6 +15,7 @@ mod error;
 mod fields;
 mod operation;
 mod provider_call;
+mod records;
 mod redis;
 mod request;
 mod spec;

@@ -11,8 +11,10 @@ use crate::ids::{
 use crate::operation::{Fence, OperationKind, Outcome, Reason, Step, StepResult};
 use crate::redis::{RedisLoss, RedisMode};
 use crate::state::Verdict;
+use crate::state::outage::Outage;
 use crate::state::owner::Owner;
 use crate::state::provider_call::{ProviderCall, ProviderCallOutcome};
+use crate::state::trial::Trial;
 use crate::time::WallTime;
 use std::net::IpAddr;
 
@@ -20,7 +22,14 @@ use std::net::IpAddr;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// There is a new specification.
-    SpecApplied,
+    SpecApplied {
+        /// The requester.
+        by: String,
+    },
+    /// A trial of a specification began or ended.
+    TrialChanged(Trial),
+    /// An outage has lasted for a while, or has ended.
+    OutageRecorded(Outage),
     /// The TLS session ticket key was rotated.
     TicketKeyRotated,
     /// A certificate was withdrawn.
@@ -273,7 +282,8 @@ impl Event {
             | Self::OperationEnded { ip, .. }
             | Self::ProviderCallSent { ip, .. }
             | Self::ProviderCallRecalled { ip, .. }
-            | Self::ProviderCallEnded { ip, .. } => Some(ip),
+            | Self::ProviderCallEnded { ip, .. }
+            | Self::OutageRecorded(Outage { ip, .. }) => Some(ip),
             _ => None,
         }
     }

@@ -311,8 +311,9 @@ impl Operation {
         self.kind.drains() || self.reason == Reason::OwnerStopped
     }
 
-    /// Returns the time for which new connections were not served: the detection, and from the fence until the target held the address.
-    pub fn outage(&self) -> Option<Duration> {
+    /// Returns the detection, and the time from the fence until the target held the address. It stands for the outage
+    /// of a move that is older than the record of outages.
+    pub(crate) fn gap(&self) -> Option<Duration> {
         let (arrived, _) = self.end_of(self.step(Step::Observe)?)?;
         self.from
             .as_ref()

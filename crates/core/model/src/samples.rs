@@ -554,6 +554,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
         .into_iter()
         .chain(acme_commands())
         .chain(commands_of_format_16())
+        .chain(commands_of_format_17())
         .chain([("begin-with-close", switchover_with_close())])
         .map(proposal)
         .chain([("resume-if-unchanged", conditional_proposal())])

@@ -244,6 +244,14 @@ impl ClusterSpec {
         spec
     }
 
+    /// Whether both have the same members, with the same votes and peer addresses.
+    pub fn has_members_of(&self, other: &Self) -> bool {
+        let is_same = |node: &NodeSpec| {
+            other.node(node.id).is_some_and(|it| (it.peer, it.kind.votes()) == (node.peer, node.kind.votes()))
+        };
+        self.nodes.len() == other.nodes.len() && self.nodes.iter().all(is_same)
+    }
+
     /// The node with this id.
     pub fn node(&self, id: NodeId) -> Option<&NodeSpec> {
         self.nodes.iter().find(|node| node.id == id)

@@ -2,11 +2,13 @@
 
 pub mod failover_stats;
 pub mod failures;
+pub mod outage;
 pub(crate) mod owner;
 pub mod provider_call;
 pub(crate) mod request_log;
 pub mod shared_map;
 pub mod ticket_keys;
+pub mod trial;
 pub(crate) mod upstream_index;
 
 use crate::acme::AcmeState;
@@ -21,6 +23,8 @@ use crate::operation::{Operation, Outcome, Reason};
 use crate::redis::RedisState;
 use crate::request::{RequestId, StateObject};
 use crate::spec::{AnnounceMode, ClusterSpec, FloatingIpSpec, ResolvedAddresses, UpstreamSpec};
+use crate::state::outage::OutageLog;
+use crate::state::trial::Trial;
 use crate::time::WallTime;
 use crate::timing::LeaseBound;
 use failures::{FailedOwners, LostIncarnation, SUCCESS_AFTER};
@@ -132,6 +136,10 @@ pub struct State {
     pub withdrawn_certificates: BTreeMap<CertificateSerial, Withdrawal>,
     /// The state of automatic HTTPS.
     pub acme: AcmeState,
+    /// The recent outages.
+    pub outages: OutageLog,
+    /// The running trial of a specification, or the last one.
+    pub trial: Option<Trial>,
     /// A cache for commands about upstreams.
     pub upstream_index: UpstreamIndex,
 }
@@ -310,6 +318,8 @@ impl Default for State {
             redis: RedisState::default(),
             withdrawn_certificates: BTreeMap::new(),
             acme: AcmeState::default(),
+            outages: OutageLog::default(),
+            trial: None,
             upstream_index: UpstreamIndex::default(),
         }
     }

@@ -19,9 +19,22 @@ impl WallTime {
         Self(self.0.saturating_add(u64::try_from(later.as_millis()).unwrap_or(u64::MAX)))
     }
 
+    /// The time `earlier` than this one.
+    #[must_use]
+    pub fn minus(self, earlier: Duration) -> Self {
+        Self(self.0.saturating_sub(u64::try_from(earlier.as_millis()).unwrap_or(u64::MAX)))
+    }
+
     /// How long it has been since `earlier`; zero if that lies ahead.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
+    }
+
+    /// Formats the time for people, as in `2027-01-15 08:00 UTC`.
+    pub fn to_minute(self) -> String {
+        let text = self.to_string();
+        let minute = text.get(..16).filter(|_| self.0 < YEAR_10000_MS);
+        minute.map_or_else(|| text.clone(), |minute| minute.replace('T', " ") + " UTC")
     }
 }
 

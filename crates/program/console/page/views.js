@@ -39,14 +39,20 @@ function addressView(address, index) {
   const isDown = address.owner.severity === "critical" || address.served.severity === "critical";
   const isOffered = page.overview.problems.some((problem) => problem.action && problem.severity === "critical");
   const buttons = present([
-    isDown && button("Fail over…", "failover", address.name, null, "failover", !isOffered && page.overview.has_quorum),
+    isDown && address.has_able_standby && button("Fail over…", "failover", address.name, null, "failover", !isOffered && page.overview.has_quorum),
     // One button has both tasks, so that it keeps the focus during a move.
     address.moving ? button("Abort the move…", "abort", address.name, null, "move") : button("Switch over…", "switchover", address.name, null, "move"),
     index === 0 && (page.overview.is_paused ? button("Resume…", "resume") : button("Pause…", "pause")),
   ]);
   return section(`${address.name} · ${address.address}`,
     h("dl", { class: "facts" }, item("Owner", address.owner), item("Served, as seen from outside", address.served), item("Failover", address.failover)),
+    address.availability && h("p", { class: "note" }, `Availability: ${address.availability}`),
     buttons.length > 0 && h("div", { class: "buttons" }, buttons));
+}
+
+function lengthOf({ outage_ms, duration_ms, is_outage_lower_bound }) {
+  if (outage_ms == null) return duration(duration_ms);
+  return outage_ms === 0 ? "no outage" : `outage ${is_outage_lower_bound ? "at least " : ""}${duration(outage_ms)}`;
 }
 
 function problemsView({ problems, addresses }) {
@@ -55,8 +61,9 @@ function problemsView({ problems, addresses }) {
   const firstAid = problems.find((problem) => problem.action && problem.severity === "critical");
   return problems.length > 0 && section("Problems", h("ul", {}, problems.map((problem) =>
     h("li", { class: `problem row ${problem.severity}` },
-      h("div", {}, h("h3", {}, fact({ severity: problem.severity, text: problem.title })), h("p", {}, problem.consequence, " ", withCommands(problem.remedy))),
-      problem.action && button(labels[problem.action], problem.action, unserved?.name, null, problem.action, problem === firstAid)))));
+      h("div", {}, h("h3", {}, fact({ severity: problem.severity, text: problem.title })), h("p", {}, problem.consequence, " ", withCommands(problem.remedy)),
+        problem.details.map((line) => h("p", { class: "note" }, withCommands(line)))),
+      problem.action && button(labels[problem.action], problem.action, problem.ip ?? unserved?.name, null, problem.action, problem === firstAid)))));
 }
 
 // Draws the sites and their links: the serving sites below, and the others above.
@@ -100,7 +107,7 @@ function sitesView(overview) {
     h("div", { class: "host" }, fact({ severity: status.severity, text: `${name}: ${status.text}` }), h("span", { class: "note" }, note)), action);
   const node = (it) => {
     const owns = overview.addresses.filter((address) => address.owner_node === it.name).map((address) => `owns ${address.address}`);
-    const load = present([it.rooms != null && counted(it.rooms, "room"), it.connections != null && counted(it.connections, "connection"), it.carrying]);
+    const load = present([it.rooms > 0 && counted(it.rooms, "room"), it.connections != null && counted(it.connections, "connection"), it.carrying]);
     return row(it.name, it.status, [it.kind, ...(owns.length > 2 ? [`owns ${owns.length} floating IPs`] : owns), ...load].join(" · "));
   };
   const upstream = (it) => row(it.name, it.status, it.connections != null && counted(it.connections, "connection"),
@@ -149,7 +156,7 @@ function timelineView({ timeline, now_ms, has_media }) {
   const segment = (phase) => h("span", { title: `${phase.name}: ${duration(phase.duration_ms)}`,
     style: `${tone(phase.name)}; left: ${(100 * phase.offset_ms) / scale}%; width: ${(100 * phase.duration_ms) / scale}%` });
   const entry = (it) => h("li", { class: "entry", "data-key": `${it.began_ms} ${it.title}` },
-    h("details", {}, h("summary", {}, it.title, " ", h("span", { class: "note" }, it.outage_ms == null ? duration(it.duration_ms) : `outage ${duration(it.outage_ms)}`, " · ", fact(it.outcome)),
+    h("details", {}, h("summary", {}, it.title, " ", h("span", { class: "note" }, lengthOf(it), " · ", fact(it.outcome)),
       h("span", { class: "note when" }, clock(it.began_ms), ` · ${duration(Math.max(1000, Math.round((now_ms - it.began_ms) / 1000) * 1000))} ago`)),
       h("ul", { class: "note" }, it.evidence.map((line) => h("li", {}, line)),
         it.phases.map((phase) => h("li", {}, h("b", {}, `${phase.name} ${duration(phase.duration_ms)}`), " ", phase.detail)))),

@@ -2,6 +2,7 @@
 
 use crate::overview::{Fact, Overview, Severity, TimelineEntry, counted, duration};
 use anstyle::{AnsiColor, Style};
+use twinsite_api::view::outage_length;
 use twinsite_diagnostics::one_line;
 
 /// Width of the bars of the timeline, in columns.
@@ -17,6 +18,9 @@ pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
         screen.fact("owner", &address.owner);
         screen.fact("served", &address.served);
         screen.fact("failover", &address.failover);
+        if let Some(availability) = &address.availability {
+            screen.row("available", Severity::Good, availability);
+        }
     }
     if !overview.problems.is_empty() {
         screen.heading("Problems");
@@ -27,11 +31,15 @@ pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
             problem.severity,
             &format!("{}. {} {}", problem.title, problem.consequence, problem.remedy),
         );
+        for line in &problem.details {
+            screen.row("", problem.severity, &format!("- {line}"));
+        }
     }
     for site in &overview.sites {
         screen.heading(&format!("Site {}", site.name));
         for node in &site.nodes {
-            let counts = [(node.rooms, "room"), (node.connections, "connection")].into_iter();
+            let counts = [(node.rooms.filter(|rooms| *rooms > 0), "room"), (node.connections, "connection")]
+                .into_iter();
             let counts = counts.filter_map(|(count, noun)| Some(counted(count?, noun)));
             let load: String =
                 counts.chain(node.carrying.clone()).flat_map(|part| [", ".to_owned(), part]).collect();
@@ -66,9 +74,13 @@ pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
             "{} {} {}, {}",
             bar(entry, longest),
             entry.title,
-            entry
-                .outage_ms
-                .map_or_else(|| duration(entry.duration_ms), |ms| format!("(outage {})", duration(ms))),
+            entry.outage_ms.map_or_else(
+                || duration(entry.duration_ms),
+                |ms| match ms {
+                    0 => "(no outage)".to_owned(),
+                    _ => format!("(outage {})", outage_length(ms, entry.is_outage_lower_bound)),
+                }
+            ),
             entry.outcome.text
         );
         screen.row(&age, entry.outcome.severity, &text);
@@ -76,15 +88,10 @@ pub fn lines(overview: &Overview, width: usize) -> Vec<String> {
     screen.lines
 }
 
-/// Draws an entry to scale. Each column has the initial of its phase.
+/// Draws the duration of an entry to scale.
 fn bar(entry: &TimelineEntry, longest_ms: u64) -> String {
-    let column = |column: u64| {
-        let at_ms = (2 * column + 1) * longest_ms / (2 * BAR_COLUMNS);
-        let phase =
-            entry.phases.iter().rev().find(|phase| phase.offset_ms <= at_ms && at_ms < entry.duration_ms);
-        phase.and_then(|phase| phase.name.chars().next()).unwrap_or('.')
-    };
-    (0..BAR_COLUMNS).map(column).collect()
+    let filled = (entry.duration_ms * BAR_COLUMNS).div_ceil(longest_ms.max(1));
+    (0..BAR_COLUMNS).map(|column| if column < filled { '#' } else { '.' }).collect()
 }
 
 struct Screen {

@@ -35,8 +35,8 @@ const SEPARATORS_MAX: usize = 200_000;
 pub struct NodeConfig {
     /// This node's name in the cluster specification.
     pub node: NodeName,
-    /// The specification for the first start. Afterwards the node keeps the agreed one in its data directory, and reads
-    /// this file only at the first start after an edit.
+    /// The specification for the first start. Afterwards the node runs by the agreed one, which it keeps in its
+    /// data directory.
     pub cluster_file: PathBuf,
     /// Whether this node may found the cluster, with all voters of `cluster_file`. A new cluster needs it on at
     /// least one running voter.
@@ -89,6 +89,9 @@ pub struct NodeConfig {
     /// Settings for temporary clusters that a program starts: the demo, drills and tests.
     #[serde(default)]
     pub lab: LabConfig,
+    /// The file that this configuration was read from.
+    #[serde(skip)]
+    pub file: PathBuf,
 }
 
 const fn four_hours() -> HumanDuration {
@@ -255,6 +258,7 @@ fn parse_node(path: &Path, text: &str) -> Result<NodeConfig, FileError> {
     }
     let mut node: NodeConfig =
         parse_toml(text).map_err(|diagnostic| FileError::new(path.display(), with_right_file(diagnostic)))?;
+    node.file = path.to_owned();
     let base = path.parent().unwrap_or(Path::new("."));
     absolutize(&mut node, base, service_manager::credentials().as_deref());
     Ok(node)

@@ -88,6 +88,19 @@ pub struct ReportRequest {
     /// Tunnels whose forwarded media would not follow a move.
     #[prost(uint32, tag = "52")]
     pub stranded_tunnels: u32,
+    /// The node's running or recent time without a quorum.
+    #[prost(message, optional, tag = "53")]
+    pub quorum_gap: ::core::option::Option<ReportedQuorumGap>,
+}
+/// A time in which a node knew of no quorum and served no address.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportedQuorumGap {
+    /// Time since its start, in milliseconds.
+    #[prost(uint64, tag = "1")]
+    pub began_ms: u64,
+    /// Time since its end; 0 while it lasts.
+    #[prost(uint64, tag = "2")]
+    pub ended_ms: u64,
 }
 /// Recent requests of all nodes to providers. Copies merge by keeping the larger value of each entry.
 #[derive(Clone, PartialEq, ::prost::Message)]

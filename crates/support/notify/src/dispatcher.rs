@@ -80,6 +80,17 @@ impl NotificationDispatcher {
         }
     }
 
+    /// Ends an alarm. A target that has not got it gets neither the alarm nor its end.
+    pub fn end_alarm_if_delivered(&self, subject: &str, message: &Message) {
+        let mut state = self.0.lock();
+        state.active.remove(subject);
+        for (queue, _) in state.queues.values() {
+            if !queue.outbox.lock().withdraw(subject) {
+                queue.push(None, message);
+            }
+        }
+    }
+
     /// Whether a target still lacks the last message with this subject.
     pub fn is_waiting(&self, subject: &str) -> bool {
         self.0.lock().queues.values().any(|(queue, _)| queue.outbox.lock().contains(subject))

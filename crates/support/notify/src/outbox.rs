@@ -64,6 +64,11 @@ impl Outbox {
         self.waiting.iter().any(|waiting| waiting.subject.as_deref() == Some(subject))
     }
 
+    /// Drops the waiting message about an alarm. Returns whether there was one.
+    pub(crate) fn withdraw(&mut self, subject: &str) -> bool {
+        self.waiting.extract_if(.., |waiting| waiting.subject.as_deref() == Some(subject)).count() > 0
+    }
+
     pub(crate) fn withdraw_alarms(&mut self) {
         self.waiting.retain(|waiting| waiting.subject.is_none());
     }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_connector::{ConnectTarget, Connector, LocalShortage};
 use twinsite_model::dial::DialMap;
-use twinsite_model::spec::{HealthSpec, ProbeOverrides, UpstreamSpec};
+use twinsite_model::spec::{HealthSpec, HumanDuration, ProbeOverrides, UpstreamSpec};
 use twinsite_model::{SharedMap, UpstreamName};
 
 /// While the status is unknown or in doubt, probes run this many times faster.
@@ -147,6 +147,27 @@ impl UpstreamProbes {
             let handle =
                 ProbeHandle { target, health: Arc::clone(&health), suspect, _stop: stop.drop_guard() };
             running.insert(handle.target.name.clone(), handle);
+        }
+    }
+
+    /// Probes an upstream once that need not be a target. A response that is only slower than `timeout` is no failure.
+    pub async fn probe_once(
+        &self,
+        health: &HealthSpec,
+        target: UpstreamTarget,
+        timeout: Duration,
+    ) -> Result<(), String> {
+        let is_impatient = timeout < health.timeout.0;
+        let health = HealthSpec { timeout: HumanDuration(timeout.min(health.timeout.0)), ..health.clone() };
+        let settings = health.probe_with(&target.overrides);
+        let mut checker = Checker::new(Arc::clone(&self.connector), target.target, settings, &health);
+        match Box::pin(checker.check()).await {
+            Err(failure)
+                if failure.shortage().is_none() && !(is_impatient && failure.kind == FailureKind::Late) =>
+            {
+                Err(failure.to_string())
+            }
+            _ => Ok(()),
         }
     }
 

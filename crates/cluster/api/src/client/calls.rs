@@ -15,6 +15,9 @@ use tokio::time::Instant;
 use tonic::Code;
 use twinsite_model::{DrillId, MoveKind, NodeId, OperationId, Revision, UpstreamName};
 
+/// Time for one node to check a specification. It asks the others, which send probes.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
+
 /// Retries a call until a node returns a final result. Clones the request for each attempt.
 macro_rules! call {
     ($client:ident, $service:ident, $method:ident, $request:ident) => {
@@ -140,17 +143,20 @@ impl Client {
 
     /// Returns all retained moves, the newest last.
     pub async fn operations(&self) -> Result<Vec<v1::Operation>, ApiError> {
-        let request =
-            v1::ListOperationsRequest { consistency: self.inner.consistency.into(), page_size: 0, after: 0 };
-        let answer = call!(self, OperationServiceClient, list_operations, request);
-        Ok(answer.await?.operations)
+        Ok(self.history().await?.operations)
     }
 
-    /// Returns failover statistics: the duration of each phase of the retained moves, with one row per move trigger.
-    pub async fn failover_stats(&self) -> Result<Vec<v1::LedgerRow>, ApiError> {
+    /// Returns all retained moves and outages.
+    pub async fn history(&self) -> Result<v1::ListOperationsResponse, ApiError> {
+        let request =
+            v1::ListOperationsRequest { consistency: self.inner.consistency.into(), page_size: 0, after: 0 };
+        call!(self, OperationServiceClient, list_operations, request).await
+    }
+
+    /// Returns failover statistics: the duration of each phase of the retained moves, and the availability.
+    pub async fn failover_stats(&self) -> Result<v1::GetLedgerResponse, ApiError> {
         let request = v1::GetLedgerRequest { consistency: self.inner.consistency.into() };
-        let answer = call!(self, OperationServiceClient, get_ledger, request);
-        Ok(answer.await?.rows)
+        call!(self, OperationServiceClient, get_ledger, request).await
     }
 
     /// Pauses automatic moves for a limited time.
@@ -217,20 +223,22 @@ impl Client {
     ) -> Result<Revision, ApiError> {
         let expected_revision = expected.map(|revision| revision.0);
         let mutation = Some(v1::Mutation { expected_revision, ..new_mutation() });
-        let request = v1::ApplySpecRequest { mutation, spec_json, force: true };
+        let request = v1::ApplySpecRequest { mutation, spec_json, force: true, trial_ms: None };
         let answer = call!(self, MaintenanceServiceClient, apply_spec, request);
         Ok(Revision(answer.await?.revision))
     }
 
-    /// Replaces the specification, unless it has changed since `spec_revision`. The cluster needs format 12.
+    /// Replaces the specification, unless it has changed since `spec_revision`. The cluster needs format 12,
+    /// and format 17 for a trial.
     pub async fn replace_spec(
         &self,
         spec_json: String,
         spec_revision: Revision,
         force: bool,
+        trial: Option<Duration>,
     ) -> Result<Revision, ApiError> {
         let mutation = Some(v1::Mutation { expected_spec_revision: Some(spec_revision.0), ..new_mutation() });
-        let request = v1::ApplySpecRequest { mutation, spec_json, force };
+        let request = v1::ApplySpecRequest { mutation, spec_json, force, trial_ms: trial.map(millis) };
         let answer = call!(self, MaintenanceServiceClient, apply_spec, request);
         Ok(Revision(answer.await?.revision))
     }
@@ -239,7 +247,8 @@ impl Client {
     /// yields an empty response.
     pub async fn check_spec(&self, spec_json: &str, force: bool) -> Result<v1::CheckSpecResponse, ApiError> {
         let request = v1::CheckSpecRequest { spec_json: spec_json.to_owned(), force };
-        let answer = self.call_with_retries(|channel| {
+        let client = self.derived(|inner| inner.options.per_node = inner.options.per_node.max(CHECK_TIMEOUT));
+        let answer = client.call_with_retries(|channel| {
             let request = request.clone();
             async move {
                 match service!(MaintenanceServiceClient, channel).check_spec(request).await {

@@ -1,12 +1,12 @@
 //! Converts events in both directions, so that a client can watch in the model's types.
 
-use super::UnknownWireValue;
 use super::names::{
     drill_outcome, drill_outcome_to_pb, fence, fence_to_pb, kind, kind_to_pb, outcome, outcome_to_pb,
     provider_call_outcome, provider_call_outcome_to_pb, reason, reason_to_pb, result, result_to_pb, step,
     step_to_pb, verdict, verdict_to_pb,
 };
 use super::state::{owner_to_pb, token, token_to_pb};
+use super::{UnknownWireValue, records};
 use crate::describe::{NodeNames, describe_event};
 use crate::v1::{self, event::Event as Wire};
 use std::str::FromStr;
@@ -20,7 +20,9 @@ use twinsite_model::{
 /// Converts an event to its wire form, with the names of its nodes.
 pub fn event_to_pb(names: &NodeNames, event: &Event) -> v1::Event {
     let wire = match event {
-        Event::SpecApplied => Wire::SpecApplied(v1::SpecApplied {}),
+        Event::SpecApplied { by } => Wire::SpecApplied(v1::SpecApplied { by: by.clone() }),
+        Event::TrialChanged(trial) => Wire::Trial(records::trial_to_pb(trial)),
+        Event::OutageRecorded(outage) => Wire::Outage(records::outage_to_pb(outage)),
         Event::TicketKeyRotated => Wire::TicketKeyRotated(v1::TicketKeyRotated {}),
         Event::CertificateWithdrawn { serial, by, reason } => {
             Wire::CertificateWithdrawn(v1::CertificateWithdrawn {
@@ -225,7 +227,9 @@ fn redis_mode(mode: v1::RedisMode) -> Result<RedisMode, UnknownWireValue> {
 /// Converts an event from its wire form. Fails if this program is older than the cluster.
 pub fn event(wire: v1::Event) -> Result<Event, UnknownWireValue> {
     Ok(match wire.event.ok_or(UnknownWireValue("event"))? {
-        Wire::SpecApplied(_) => Event::SpecApplied,
+        Wire::SpecApplied(e) => Event::SpecApplied { by: e.by },
+        Wire::Trial(e) => Event::TrialChanged(records::trial(e)),
+        Wire::Outage(e) => Event::OutageRecorded(records::outage(e)?),
         Wire::TicketKeyRotated(_) => Event::TicketKeyRotated,
         Wire::RedisGivenUp(e) => Event::RedisGivenUp { to: e.to.map(NodeId), why: e.why },
         Wire::RedisFenced(e) => {
@@ -407,7 +411,21 @@ mod tests {
         let evidence = vec!["one".to_owned(), "two".to_owned()];
         let text = || "text".to_owned();
         vec![
-            Event::SpecApplied,
+            Event::SpecApplied { by: text() },
+            Event::TrialChanged(twinsite_model::Trial {
+                revision: twinsite_model::Revision(4),
+                by: text(),
+                until: WallTime(9),
+                outcome: Some(twinsite_model::TrialOutcome::Undone),
+                failure: text(),
+            }),
+            Event::OutageRecorded(twinsite_model::Outage {
+                ip: ip.clone(),
+                began: WallTime(3),
+                ended: None,
+                is_lower_bound: true,
+                cause: text(),
+            }),
             Event::TicketKeyRotated,
             Event::RedisGivenUp { to: Some(node), why: text() },
             Event::RedisFenced { token },

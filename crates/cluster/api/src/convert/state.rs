@@ -5,6 +5,7 @@ use super::names::{
     drill_outcome_to_pb, fence_to_pb, kind_to_pb, outcome_to_pb, reason_to_pb, result_to_pb, step_to_pb,
     verdict_to_pb,
 };
+use super::records::{outage_to_pb, trial_to_pb};
 use crate::v1;
 use std::time::Duration;
 use twinsite_model::spec::{self, NodeKind, NodeSpec};
@@ -12,6 +13,9 @@ use twinsite_model::{
     ClusterSpec, DrillRecord, Operation, Owner, RedisMode, RunningDrill, State, StateObject, StepRecord,
     Token,
 };
+
+/// Number of outages in a state. Consoles read it often.
+const OUTAGES_SHOWN: usize = 64;
 
 /// Converts a token to its wire form.
 pub fn token_to_pb(token: Token) -> v1::Token {
@@ -47,6 +51,8 @@ pub fn state_to_pb(state: &State) -> v1::State {
         pause,
         automatic_failovers_ms: state.automatic_failovers.iter().map(|at| at.0).collect(),
         history: state.history.iter().map(|operation| operation_to_pb(state, operation)).collect(),
+        outages: state.outages.entries.iter().rev().take(OUTAGES_SHOWN).rev().map(outage_to_pb).collect(),
+        trial: state.trial.as_ref().map(trial_to_pb),
         embedded_rooms: u32::try_from(state.sessions.pins.len()).unwrap_or(u32::MAX),
         session_token: Some(token_to_pb(state.session_token())),
         drill: state.drill.as_ref().map(|drill| running_drill_to_pb(state, drill)),
@@ -189,6 +195,7 @@ fn floating_ips(state: &State, spec: &ClusterSpec) -> Vec<v1::FloatingIpState> {
             name: ip.name.to_string(),
             address: ip.address.to_string(),
             revision: state.revision_of(&StateObject::FloatingIp(ip.name.clone())).0,
+            availability: None,
             ports: ip.ports.iter().map(|port| u32::from(*port)).collect(),
             owner: entry.and_then(|entry| entry.owner.as_ref()).map(|owner| owner_to_pb(Some(state), owner)),
             operation: entry
@@ -215,6 +222,7 @@ pub fn owner_to_pb(state: Option<&State>, owner: &Owner) -> v1::Owner {
 
 /// Converts a move with its journal.
 pub fn operation_to_pb(state: &State, operation: &Operation) -> v1::Operation {
+    let outage = state.outage_of(operation);
     v1::Operation {
         id: operation.id.0,
         floating_ip: operation.ip.to_string(),
@@ -236,7 +244,8 @@ pub fn operation_to_pb(state: &State, operation: &Operation) -> v1::Operation {
         ended_ms: operation.ended.map_or(0, |(at, _)| at.0),
         planned: operation.is_planned(),
         detection_ms: millis(operation.detection),
-        outage_ms: operation.outage().map(millis),
+        outage_ms: outage.as_ref().map(|outage| millis(outage.length(state.wall))),
+        outage_at_least: outage.is_some_and(|outage| outage.is_lower_bound),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::context::{Context, floating_ip, state};
 use super::watch;
-use crate::convert::state_to_pb;
+use crate::convert::{availability_to_pb, state_to_pb};
 use crate::v1;
 use crate::v1::cluster_service_server::ClusterService;
 use tokio_stream::wrappers::ReceiverStream;
@@ -30,6 +30,10 @@ impl ClusterService for Service {
         let has_quorum = knows_quorum || !local;
         let consistency = if local { v1::Consistency::Local } else { v1::Consistency::Linearizable };
         let mut shown = state_to_pb(&state);
+        for (ip, availability) in shown.floating_ips.iter_mut().zip(availability_to_pb(&state, backend.now()))
+        {
+            ip.availability = Some(availability);
+        }
         backend.refresh_upstreams(&mut shown.upstreams).await;
         Ok(Response::new(v1::GetStateResponse {
             revision: state.revision.0,

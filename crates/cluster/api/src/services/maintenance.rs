@@ -7,6 +7,7 @@ use crate::error::{ApiError, ErrorReason};
 use crate::request_size::check_json_field;
 use crate::v1::maintenance_service_server::MaintenanceService;
 use crate::{hosts, v1};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
@@ -22,6 +23,8 @@ change_requests!(
     SetDrainRequest,
     SwitchRedisRequest
 );
+
+const TRIAL_LENGTHS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_hours(24);
 
 pub(super) struct Service(pub(super) Context);
 
@@ -94,6 +97,10 @@ impl MaintenanceService for Service {
         let (caller, given, request) = self.0.change(request, Role::Admin)?;
         let _turn = if given.dry_run { Some(self.0.spec_check.lock().await) } else { None };
         let wanted = self.parse_spec(&request.spec_json)?;
+        let trial = request.trial_ms.map(Duration::from_millis);
+        if trial.is_some_and(|duration| !TRIAL_LENGTHS.contains(&duration)) {
+            return Err(invalid("trial_ms", "a trial lasts from one second to one day"));
+        }
         if asks_hosts {
             self.0.backend.require_leader()?;
             if let Some(refusal) = self.unservable(&wanted).await {
@@ -105,11 +112,12 @@ impl MaintenanceService for Service {
         } else {
             Vec::new()
         };
-        let revision = self
-            .0
-            .backend
-            .change(&caller, given, OperatorAction::Propose(Command::ApplySpec { spec: Arc::new(wanted) }))
-            .await?;
+        let spec = Arc::new(wanted);
+        let command = match trial {
+            Some(duration) => Command::TrySpec { spec, duration },
+            None => Command::ApplySpec { spec },
+        };
+        let revision = self.0.backend.change(&caller, given, OperatorAction::Propose(command)).await?;
         Ok(Response::new(v1::ApplySpecResponse { revision: revision.0, changes }))
     }
 
@@ -123,15 +131,32 @@ impl MaintenanceService for Service {
         let state = self.0.backend.linearizable().await?;
         let (revision, spec_revision) = (state.revision.0, state.spec_revision.0);
         let changes = spec_changes(&state, &wanted);
-        let warnings = validate::warnings(&wanted).iter().map(ToString::to_string).collect();
+        let mut warnings: Vec<_> = validate::warnings(&wanted).iter().map(ToString::to_string).collect();
         let asks_hosts = !request.get_ref().force && self.0.may_try_spec(&request).is_ok();
-        let unservable = if asks_hosts { self.unservable(&wanted).await } else { None };
+        let is_relevant = |former: &&Arc<ClusterSpec>| {
+            changes_addresses(former, &wanted)
+                || former.upstreams != wanted.upstreams
+                || former.health != wanted.health
+                || former.nodes != wanted.nodes
+        };
+        let asks_hosts = asks_hosts && state.wanted_spec().filter(is_relevant).is_some();
+        let checks = if asks_hosts { self.ask_hosts(&wanted).await } else { Vec::new() };
+        let unservable = hosts::unservable(&wanted, &checks);
+        warnings.extend(hosts::failed_probes(&wanted, &checks));
+        let broken_routes = hosts::broken_routes(&state, &wanted, &checks);
         // Applies the command to a copy of the state, because a separate check here could diverge from the state machine.
         let command = Command::ApplySpec { spec: Arc::new(wanted) };
         let applied = State::clone(&state).apply(revision + 1, &Proposal::by_controller(state.wall, command));
-        let refusal =
-            applied.result.err().map(|refusal| refusal.to_string()).or(unservable).unwrap_or_default();
-        Ok(Response::new(v1::CheckSpecResponse { revision, refusal, changes, warnings, spec_revision }))
+        let refusal = applied.result.err().map(|refusal| refusal.with_names(|node| state.node_name(node)));
+        let refusal = refusal.or(unservable).unwrap_or_default();
+        Ok(Response::new(v1::CheckSpecResponse {
+            revision,
+            refusal,
+            changes,
+            warnings,
+            spec_revision,
+            broken_routes,
+        }))
     }
 
     async fn list_specs(
@@ -155,13 +180,21 @@ impl Service {
     /// Asks the nodes about a change of addresses or certificates. Returns the refusal if none could serve an address.
     async fn unservable(&self, wanted: &ClusterSpec) -> Option<String> {
         let former = self.0.backend.local_state().wanted_spec().cloned()?;
-        if (&former.floating_ips, &former.certificates) == (&wanted.floating_ips, &wanted.certificates) {
+        if !changes_addresses(&former, wanted) {
             return None;
         }
+        hosts::unservable(wanted, &self.ask_hosts(wanted).await)
+    }
+
+    async fn ask_hosts(&self, wanted: &ClusterSpec) -> Vec<v1::HostCheck> {
         let spec_json = String::from_utf8_lossy(&spec::to_json(wanted)).into_owned();
         let request = v1::CheckHostsRequest { spec_json, ..v1::CheckHostsRequest::default() };
-        hosts::unservable(wanted, &self.0.backend.check_hosts(request, Some(wanted.clone())).await)
+        self.0.backend.check_hosts(request, Some(wanted.clone())).await
     }
+}
+
+fn changes_addresses(former: &ClusterSpec, wanted: &ClusterSpec) -> bool {
+    (&former.floating_ips, &former.certificates) != (&wanted.floating_ips, &wanted.certificates)
 }
 
 fn spec_changes(state: &State, wanted: &ClusterSpec) -> Vec<v1::SpecChange> {

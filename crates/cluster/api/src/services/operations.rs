@@ -3,7 +3,7 @@
 use super::context::{Context, floating_ip, invalid, page, parsed, role, shortened, state};
 use super::mutation::change_requests;
 use crate::backend::{MoveResponse, Mutation};
-use crate::convert::{failover_stats_to_pb, operation_to_pb};
+use crate::convert::{self, failover_stats_to_pb, operation_to_pb};
 use crate::error::{ApiError, ErrorReason};
 use crate::v1;
 use crate::v1::r#move::To;
@@ -175,6 +175,7 @@ impl OperationService for Service {
             page(state.history.iter().map(AsRef::as_ref).chain(running), |it| it.id.0, page_size, after);
         Ok(Response::new(v1::ListOperationsResponse {
             next,
+            outages: state.outages.entries.iter().filter(|_| after == 0).map(convert::outage_to_pb).collect(),
             operations: operations.into_iter().map(|operation| operation_to_pb(&state, operation)).collect(),
             revision: state.revision.0,
         }))
@@ -187,6 +188,7 @@ impl OperationService for Service {
         self.0.caller(&request, Role::Viewer)?;
         let state = state(&*self.0.backend, request.get_ref().consistency()).await?;
         let rows = failover_stats_to_pb(&FailoverStats::of(&state));
-        Ok(Response::new(v1::GetLedgerResponse { rows, revision: state.revision.0 }))
+        let availability = convert::availability_to_pb(&state, self.0.backend.now());
+        Ok(Response::new(v1::GetLedgerResponse { rows, revision: state.revision.0, availability }))
     }
 }

@@ -206,7 +206,7 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
         // The controller's estimate of the cluster's time begins with the stored state.
         self.step(Input::Applied, &results);
         // A new receiver treats the current value as seen, and this node may already be the leader.
-        self.set_leader_term(self.leader_term(&mut status), &results);
+        self.follow_status(&mut status, &results);
         loop {
             let now = M::boot_now();
             let wake = self.controller.next_wake(now, &self.raft.state());
@@ -227,7 +227,7 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
                     if changed.is_err() {
                         return;
                     }
-                    self.set_leader_term(self.leader_term(&mut status), &results);
+                    self.follow_status(&mut status, &results);
                 }
                 Some(message) = inboxes.urgent.recv() => {
                     self.receive_all(message, &mut inboxes.urgent, INPUTS_MAX, &results);
@@ -238,7 +238,7 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
                     if std::iter::once(change).chain(waiting).any(|change| change.is_err()) {
                         changes = self.raft.subscribe().1;
                     }
-                    self.set_leader_term(self.leader_term(&mut status), &results);
+                    self.follow_status(&mut status, &results);
                     self.move_spans.follow(&self.raft.state());
                     self.inputs.push(Input::Applied);
                 }
@@ -255,12 +255,14 @@ impl<M: NodeRuntime, P: PeerRpc> ControllerTask<M, P> {
 
     /// Returns the term in which this node is the leader, if any. After a forced recovery it returns `None`
     /// until the new generation is committed, because earlier decisions would carry old tokens.
-    fn leader_term(&self, status: &mut watch::Receiver<RaftStatus>) -> Option<u64> {
-        let (leads, term) = {
-            let status = status.borrow_and_update();
-            (status.is_leader, status.term)
-        };
-        (leads && self.raft.state().generation >= self.raft.generation()).then_some(term)
+    fn leader_term(&self, status: &RaftStatus) -> Option<u64> {
+        (status.is_leader && self.raft.state().generation >= self.raft.generation()).then_some(status.term)
+    }
+
+    fn follow_status(&mut self, status: &mut watch::Receiver<RaftStatus>, results: &mpsc::Sender<Input>) {
+        let status = status.borrow_and_update().clone();
+        self.controller.set_voters(status.voters().collect());
+        self.set_leader_term(self.leader_term(&status), results);
     }
 
     fn set_leader_term(&mut self, term: Option<u64>, results: &mpsc::Sender<Input>) {

@@ -132,7 +132,7 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
 
 /// Whether an event may require a membership change.
 fn affects_membership(event: &Event) -> bool {
-    matches!(event, Event::SpecApplied | Event::NodePut(_) | Event::NodeRetired(_))
+    matches!(event, Event::SpecApplied { .. } | Event::NodePut(_) | Event::NodeRetired(_))
 }
 
 async fn leadership_changes(status: &mut watch::Receiver<RaftStatus>, leads: bool) {

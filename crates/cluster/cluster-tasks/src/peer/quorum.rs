@@ -2,12 +2,15 @@
 //! `docs/how-it-works.md`.
 
 use super::peers::PeerRpc;
+use super::quorum_gaps::QuorumGaps;
 use crate::runtime::NodeRuntime;
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_consensus::{Consensus, StateSubscription};
+use twinsite_controller::QuorumGap;
 use twinsite_model::{BootTime, NodeId, State, Timing};
 use twinsite_rooms::{ClusterView, Quorum};
 
@@ -17,6 +20,7 @@ pub struct QuorumWatch {
     /// Time at which a quorum last confirmed a leader, in milliseconds of the boot clock; 0 for never.
     heard: Arc<AtomicU64>,
     view: watch::Sender<ClusterView>,
+    gaps: Arc<Mutex<QuorumGaps>>,
 }
 
 impl QuorumWatch {
@@ -40,6 +44,25 @@ impl QuorumWatch {
     /// Whether a quorum is known to exist now.
     pub fn is_known<M: NodeRuntime>(&self, timing: &Timing) -> bool {
         self.age::<M>().is_some_and(|age| age < quorum_timeout(timing))
+    }
+
+    /// Returns this node's running or recent time without a quorum. Serving an address without one does not count.
+    pub(crate) fn gap<M: NodeRuntime>(&self, timing: &Timing, serves_anyway: bool) -> Option<QuorumGap> {
+        let now = M::boot_now();
+        let heard = Some(self.heard.load(Ordering::Relaxed)).filter(|heard| *heard > 0);
+        let active =
+            if serves_anyway { Some(now) } else { heard.map(|heard| BootTime(Duration::from_millis(heard))) };
+        self.gaps.lock().observe(now, active, timing.lease)
+    }
+
+    /// Returns the last time at which this process knew of a quorum, or served an address without one.
+    pub fn active_at(&self) -> Option<BootTime> {
+        self.gaps.lock().active_at()
+    }
+
+    /// Sets the time that has passed since [`Self::active_at`] of this host's former process.
+    pub fn set_inactive_before_start(&self, time: Duration) {
+        self.gaps.lock().set_before_start(time);
     }
 
     /// Updates the view from this node's own leadership and the current time.

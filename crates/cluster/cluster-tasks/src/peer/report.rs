@@ -113,6 +113,7 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             let repeats = seq % REPEAT_EVERY == 0;
             let mut report = self.observations.report(&state, seq, repeats);
             *report.provider_requests = self.provider_statuses.requests::<M>();
+            report.quorum_gap = self.quorum.gap::<M>(&timing, serves_without_quorum(&state, &report));
             let (now, interval) = (M::boot_now(), report_interval(&timing));
             let mut next = now + interval;
             let mut through = 0;
@@ -232,6 +233,14 @@ impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
             }
         }));
     }
+}
+
+fn serves_without_quorum(state: &State, report: &NodeReport) -> bool {
+    let mut ips =
+        state.spec.iter().flat_map(|spec| &spec.floating_ips).filter(|ip| ip.serves_without_quorum());
+    ips.any(|ip| {
+        state.owner(&ip.name).is_some_and(|it| (it.node, it.incarnation) == (report.node, report.incarnation))
+    })
 }
 
 async fn leader_changes(status: &mut watch::Receiver<RaftStatus>, from: Option<NodeId>) {

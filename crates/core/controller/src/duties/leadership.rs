@@ -124,7 +124,7 @@ impl TransferPlanner {
             self.well_since.clear();
         }
         self.own_fault_since = fault_of(view, me).map(|_| self.own_fault_since.unwrap_or(view.now));
-        for voter in view.spec.nodes.iter().filter(|node| node.kind.votes()) {
+        for voter in view.voters() {
             let report = view.fresh_report(voter.id);
             let is_faulty = report.is_some_and(|report| report.leader_fault().is_some());
             if is_faulty {
@@ -158,7 +158,7 @@ impl TransferPlanner {
         me: NodeId,
         is_wanted: impl Fn(&NodeSpec) -> bool,
     ) -> Result<&'a NodeSpec, Option<BootTime>> {
-        let others = view.spec.nodes.iter().filter(|node| node.id != me && node.kind.votes());
+        let others = view.voters().filter(|node| node.id != me);
         let able = others.filter(|node| is_wanted(node) && can_lead(view, me, node.id));
         let able: Vec<_> = able.filter_map(|node| Some((node, self.eligible_at(view, node.id)?))).collect();
         let eligible = able.iter().filter(|(_, at)| view.now >= *at).map(|(node, _)| *node);
@@ -201,7 +201,7 @@ fn owners_are_healthy(view: &View<'_>) -> bool {
 fn can_lead(view: &View<'_>, me: NodeId, node: NodeId) -> bool {
     let Some(report) = view.fresh_report(node) else { return false };
     let hears = |other: NodeId| other == node || report.peers_heard.contains(&other);
-    let mut voters = view.spec.nodes.iter().filter(|node| node.kind.votes());
+    let mut voters = view.voters();
     let of = voters.clone().count();
     let heard = voters.clone().filter(|voter| hears(voter.id) && fault_of(view, voter.id).is_none()).count();
     let heard_here = |other: &NodeSpec| other.id == me || view.fresh_report(other.id).is_some();

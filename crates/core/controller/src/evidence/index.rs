@@ -56,6 +56,8 @@ pub(crate) struct Index {
     owned: BTreeMap<SiteName, u32>,
     announcements: BTreeMap<SiteName, IpAddr>,
     probe_round: Duration,
+    /// The voters according to the consensus; empty if they are not known.
+    pub(crate) voters: BTreeSet<NodeId>,
 }
 
 /// Changes found by a refresh.

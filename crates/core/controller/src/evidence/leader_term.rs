@@ -2,6 +2,8 @@
 
 use super::grade::{Evidence, Grade};
 use super::verdicts::HealthVotes;
+use crate::duties::outages::OutageMeter;
+use crate::duties::trials::TrialJudge;
 use crate::feedback::notice::Alarm;
 use crate::input::{CallId, ProposalId};
 use crate::lease::manager::LeaseManager;
@@ -83,6 +85,8 @@ pub(crate) struct LeaderTerm {
     pub(crate) pending_alarms: BTreeMap<Alarm, BootTime>,
     /// Time of the last evaluation of the alarm conditions.
     pub(crate) alarms_evaluated_at: Option<BootTime>,
+    pub(crate) outages: OutageMeter,
+    pub(crate) trial: TrialJudge,
     pub(crate) rooms_in_use: BTreeSet<RoomKey>,
     pub(crate) rooms_tended: BootTime,
     /// Time of the next scheduled evaluation.
@@ -107,6 +111,10 @@ pub(crate) enum Subject {
     Drill,
     /// The cluster's time.
     Clock,
+    /// The record of outages.
+    Outages,
+    /// The end of a trial.
+    Trial,
     /// The storage format.
     Format,
     /// Rooms of the embedded store.
@@ -198,6 +206,8 @@ impl LeaderTerm {
             alarms: BTreeSet::new(),
             pending_alarms: BTreeMap::new(),
             alarms_evaluated_at: None,
+            outages: OutageMeter::default(),
+            trial: TrialJudge::default(),
             rooms_in_use: BTreeSet::new(),
             rooms_tended: now,
             wake: Some(now),

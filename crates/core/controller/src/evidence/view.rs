@@ -72,6 +72,15 @@ impl<'a> View<'a> {
         Observers { all, deciding, tie_delay: self.timing.detection_time().max(self.index.probe_round()) }
     }
 
+    /// Returns the nodes that have a vote. An added node has none until it has caught up.
+    pub(crate) fn voters(&self) -> impl Iterator<Item = &'a NodeSpec> + Clone + use<'a> {
+        let voters = &self.index.voters;
+        self.spec
+            .nodes
+            .iter()
+            .filter(|node| node.kind.votes() && (voters.is_empty() || voters.contains(&node.id)))
+    }
+
     pub(crate) fn node(&self, node: NodeId) -> Option<&'a NodeSpec> {
         self.index.node(self.spec, node)
     }
@@ -128,6 +137,11 @@ impl<'a> View<'a> {
     pub(crate) fn silent_at(&self, ip: &FloatingIpName, owner: &Owner) -> BootTime {
         let seen = self.leader_term.owner_seen(ip, owner.token).unwrap_or(self.now);
         self.leader_term.lease_manager.silent_at(ip, owner, seen, self.timing)
+    }
+
+    /// Returns the cluster's time at an earlier instant.
+    pub(crate) fn wall_at(&self, at: BootTime) -> WallTime {
+        self.wall().minus(self.now.since(at))
     }
 
     /// Returns the wall clock, clamped as the state will clamp it.

@@ -23,8 +23,13 @@ pub(crate) fn delay(view: &View<'_>) -> Duration {
 
 /// Returns the voters with a fresh report, including this node, and those without one.
 pub(crate) fn voters(view: &View<'_>, me: NodeId) -> (Vec<NodeId>, Vec<NodeId>) {
-    let voters = view.spec.nodes.iter().filter(|node| node.kind.votes()).map(|node| node.id);
-    voters.partition(|node| *node == me || view.fresh_report(*node).is_some())
+    view.voters().map(|node| node.id).partition(|node| *node == me || view.fresh_report(*node).is_some())
+}
+
+/// Whether a majority of the voters reports. Otherwise the others may have another leader.
+pub(crate) fn hears_majority(view: &View<'_>, me: NodeId) -> bool {
+    let (heard, missing) = voters(view, me);
+    heard.len() > missing.len()
 }
 
 /// Returns how many more voters may fail without losing the quorum.
@@ -149,8 +154,8 @@ fn invalid_announcements(view: &View<'_>) -> usize {
     invalid.iter().filter_map(|upstream| view.index.expected_announcement(upstream)).count()
 }
 
-/// A specification applied within this time before an owner's failure is its likely cause.
-const SUSPECT: Duration = Duration::from_mins(10);
+/// A specification applied within this time before a failure is its likely cause.
+pub(super) const SUSPECT: Duration = Duration::from_mins(10);
 
 /// Returns the obstacle to assigning an unserved address to a node.
 fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {

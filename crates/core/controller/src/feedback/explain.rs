@@ -12,6 +12,7 @@ use crate::moves::placement::{self, BlockedMove, PlacementDecision, Preference};
 use crate::moves::rules::{self, MoveUrgency};
 use crate::moves::{difference, journal, provider_calls};
 use crate::redis;
+use std::collections::BTreeMap;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::state::failover_stats::MoveTrigger;
 use twinsite_model::{FailoverStats, FloatingIpName, NodeId, OperationKind, Owner, Reason};
@@ -138,13 +139,16 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
     why.extend(lost_quorum(view, me, owner));
     why.extend(owner.and_then(|owner| redis::obstacle_after_loss_of(view, owner)));
     let can_move = why.is_empty();
+    let mut faults = BTreeMap::<_, Vec<_>>::new();
     for node in ranked.into_iter().filter(|node| Some(node.id) != owner) {
         // An unready node gets an address as a last resort, but that does not guarantee service.
         let broken = || grade::fault(view, ip, node.id).filter(|fault| fault.impact != Impact::Served);
-        let broken =
-            || broken().map(|fault| format!("{} cannot serve {}: {}", node.name, ip.name, fault.why));
-        if let Some(unfit) = rules::unfit(view, ip, node).or_else(broken) {
+        if let Some(unfit) = rules::absent(view, node).or_else(|| rules::unprepared(view, node)) {
             why.push(unfit);
+            continue;
+        }
+        if let Some(fault) = grade::drawback(view, ip, node.id).or_else(broken) {
+            faults.entry(fault.why).or_default().push(node.name.as_str());
             continue;
         }
         let candidate = placement::candidate(view, ip, node, OperationKind::Failover, urgency, &[]);
@@ -165,6 +169,9 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
             None => why.push(format!("the incarnation of {} is not recorded yet", node.name)),
         }
     }
+    why.extend(
+        faults.iter().map(|(fault, nodes)| format!("{} cannot serve {}: {fault}", nodes.join(", "), ip.name)),
+    );
     why.extend(forbidden.iter().filter(|rule| !rule.holds()).map(|rule| rule.detail.clone()));
     if why.is_empty() {
         why.push("no other node may own the address".to_owned());

@@ -2,10 +2,10 @@
 
 use super::explanation::Forecast;
 use super::notice::{Alarm, Drift};
-use super::{alarms, certificates, explain};
+use super::problems::{self, Cause, Problem};
+use super::{certificates, explain};
 use crate::evidence::grade::{self, Impact};
 use crate::evidence::view::View;
-use std::collections::BTreeSet;
 use twinsite_model::{FloatingIpName, NodeId};
 
 /// The leader's summary of the cluster.
@@ -13,6 +13,8 @@ use twinsite_model::{FloatingIpName, NodeId};
 pub struct Summary {
     /// The most important fact.
     pub headline: Headline,
+    /// Everything that is wrong, the most important first.
+    pub problems: Vec<Problem>,
     /// The candidates that are impaired or dead, with the address and the cause.
     pub unable: Vec<(FloatingIpName, NodeId, String)>,
     /// Whether the TLS ports have no certificate.
@@ -73,15 +75,20 @@ pub(crate) fn summary(view: &View<'_>, me: NodeId) -> Summary {
             .candidates(ip)
             .filter_map(move |node| Some((ip.name.clone(), node.id, grade::fault(view, ip, node.id)?.why)))
     });
+    let problems = problems::all(view, me);
     Summary {
-        headline: headline(view, me),
+        headline: headline(view, me, &problems),
+        problems,
         unable: unable.collect(),
         lacks_certificate: certificates::are_missing(view),
     }
 }
 
-fn headline(view: &View<'_>, me: NodeId) -> Headline {
+fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
     let ips = &view.spec.floating_ips;
+    let down = problems
+        .iter()
+        .find(|it| !matches!(it.cause.direct(), Cause::NoCertificate { .. }) && !it.unserved.is_empty());
     let settled = ips.iter().filter(|ip| view.operation(&ip.name).is_none());
     let worst = settled.map(|ip| (grade::impact(view, ip), &ip.name)).min_by_key(|(impact, _)| *impact);
     match (worst, ips.iter().find_map(|ip| view.operation(&ip.name))) {
@@ -90,8 +97,12 @@ fn headline(view: &View<'_>, me: NodeId) -> Headline {
         (Some((Impact::PortSilent(port), ip)), _) => {
             return Headline::Alarm(Alarm::Drift { ip: ip.clone(), what: Drift::PortSilent { port } });
         }
+        (Some((Impact::BlackHole, ip)), _) => return Headline::Lossy(ip.clone()),
+        _ if let Some(ip) = down.and_then(|it| it.unserved.first()) => {
+            return Headline::NotServed(ip.clone());
+        }
         (_, Some(operation)) => return Headline::Moving(operation.ip.clone(), operation.target),
-        (Some((Impact::BlackHole | Impact::Lossy, ip)), _) => return Headline::Lossy(ip.clone()),
+        (Some((Impact::Lossy, ip)), _) => return Headline::Lossy(ip.clone()),
         _ => {}
     }
     if let Some(alarm) = view.leader_term.alarms.iter().find(|alarm| alarm.is_critical()) {
@@ -103,20 +114,9 @@ fn headline(view: &View<'_>, me: NodeId) -> Headline {
     if ips.iter().any(|ip| !matches!(explain::forecast(view, me, ip), Forecast::Possible { .. })) {
         return Headline::NoFailover;
     }
-    match problems(view, me) {
+    match problems.len() {
         0 if ips.is_empty() => Headline::Healthy,
         0 => Headline::Ready,
         count => Headline::Problems(count),
     }
-}
-
-/// Counts the alarms, the conditions that will become alarms, and the problems that raise none.
-fn problems(view: &View<'_>, me: NodeId) -> usize {
-    let alarms: BTreeSet<_> = alarms::conditions(view, me).union(&view.leader_term.alarms).cloned().collect();
-    let others = [
-        view.state.pause.is_some(),
-        view.spec.sites.iter().any(|site| view.health(&site.name).unhealthy > 0),
-        view.spec.nodes.iter().any(|node| !node.kind.votes() && view.fresh_report(node.id).is_none()),
-    ];
-    alarms.len() + others.into_iter().filter(|holds| *holds).count()
 }

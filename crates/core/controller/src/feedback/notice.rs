@@ -204,6 +204,22 @@ impl Alarm {
         )
     }
 
+    /// Returns the address that the alarm is about.
+    pub const fn ip(&self) -> Option<&FloatingIpName> {
+        match self {
+            Self::NoStandby { ip }
+            | Self::NotServed { ip, .. }
+            | Self::NotVerified { ip, .. }
+            | Self::Drift { ip, .. }
+            | Self::AddressConflict { ip, .. }
+            | Self::FailoverPending { ip }
+            | Self::ProviderUnable { ip, .. }
+            | Self::NodeUnable { ip, .. }
+            | Self::MediaLost { ip, .. } => Some(ip),
+            _ => None,
+        }
+    }
+
     /// Returns the alarm's name for metrics, logs and messages.
     pub const fn as_str(&self) -> &'static str {
         self.into_str()

@@ -39,6 +39,9 @@ impl State {
     fn change_timers(&mut self, change: &impl Fn(&mut WallTime)) {
         self.pause.iter_mut().for_each(|pause| change(&mut pause.until));
         self.drill.iter_mut().for_each(|drill| change(&mut drill.until));
+        self.trial.iter_mut().for_each(|trial| change(&mut trial.until));
+        let lasting = Arc::make_mut(&mut self.outages.entries).iter_mut().filter(|it| it.ended.is_none());
+        lasting.for_each(|outage| change(&mut outage.began));
         self.automatic_failovers.iter_mut().for_each(change);
         self.lost_incarnations.values_mut().for_each(|lost| change(&mut lost.at));
         self.redis.switch.iter_mut().for_each(|switch| change(&mut switch.since));
@@ -57,6 +60,14 @@ impl State {
     fn change_records(&mut self, change: &impl Fn(&mut WallTime)) {
         self.pause.iter_mut().for_each(|pause| change(&mut pause.since));
         self.drill.iter_mut().for_each(|drill| change(&mut drill.since));
+        change(&mut self.outages.since);
+        for outage in Arc::make_mut(&mut self.outages.entries) {
+            if let Some(ended) = &mut outage.ended {
+                let length = ended.since(outage.began);
+                change(ended);
+                outage.began = ended.minus(length);
+            }
+        }
         self.nodes.values_mut().for_each(|node| change(&mut node.since));
         self.ticket_keys.iter_mut().for_each(|key| change(&mut key.since));
         self.earlier_specs.iter_mut().for_each(|spec| change(&mut spec.until));

@@ -96,6 +96,9 @@ impl State {
         {
             return Err(Refusal::FormatUnsupported(format));
         }
+        if self.format < Format::EXCLUSIONS && format >= Format::EXCLUSIONS {
+            self.outages.since = self.wall;
+        }
         self.format = format;
         Ok((Effect::Done, vec![Event::FormatRaised(format)]))
     }

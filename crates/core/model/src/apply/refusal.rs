@@ -41,7 +41,7 @@ pub enum Refusal {
     #[error("there is no upstream `{0}`")]
     UnknownUpstream(UpstreamName),
     /// No such node, or its incarnation has not been recorded.
-    #[error("there is no live node {0}")]
+    #[error("node {0} is no member, or has never started")]
     UnknownNode(NodeId),
     /// The id belonged to a removed node.
     #[error("node id {0} belonged to a node that was removed: take a new one")]
@@ -192,7 +192,28 @@ pub enum Refusal {
     /// The node does not order the certificates.
     #[error("node {0} is not the issuer of certificates")]
     NotIssuer(NodeId),
+    /// A wrong member could cost the quorum that undoes the trial.
+    #[error(
+        "a trial cannot add a node, or change its vote or `peer` address, because undoing needs the quorum: apply that change without a trial"
+    )]
+    TrialChangesMembers,
     /// The resulting specification is invalid.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
     SpecInvalid(Vec<Finding>),
+}
+
+impl Refusal {
+    /// Returns the message with the name of the node that it is about, in place of the id.
+    pub fn with_names(&self, name: impl Fn(NodeId) -> String) -> String {
+        match self {
+            Self::UnknownNode(node)
+            | Self::FormatTooOld { node, .. }
+            | Self::NodeMissing(node)
+            | Self::VoteKept(node)
+            | Self::NoRedis(node)
+            | Self::RedisPrimaryMissing(node)
+            | Self::NotIssuer(node) => self.to_string().replacen(&format!("node {node}"), &name(*node), 1),
+            _ => self.to_string(),
+        }
+    }
 }

@@ -83,6 +83,7 @@ impl State {
                 Event::VerdictChanged { upstream, .. } | Event::AnnouncedChanged { upstream, .. } => {
                     Some(StateObject::Upstream(upstream.clone()))
                 }
+                Event::OutageRecorded(_) => None,
                 other => other.floating_ip().cloned().map(StateObject::FloatingIp),
             };
             if let Some(revision) = object.and_then(|object| self.object_revisions.get_mut(&object)) {

@@ -56,7 +56,7 @@ impl State {
         // This change may remove the cause of earlier failures.
         self.forget_failed_owners();
         self.adopt_spec(revision, Arc::clone(spec));
-        Ok((Effect::Done, vec![Event::SpecApplied]))
+        Ok((Effect::Done, vec![Event::SpecApplied { by: by.to_owned() }]))
     }
 
     /// Adds the current specification to the history, for rollbacks.
@@ -191,6 +191,7 @@ impl State {
             self.redis = RedisState { epoch: self.redis.epoch, ..RedisState::default() };
         }
         self.prune_acme(&spec);
+        self.end_outages_of_removed(&spec);
     }
 
     /// Rejects unsafe changes to floating IPs. The journal identifies an address by its name. After a rename

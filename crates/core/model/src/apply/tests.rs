@@ -7,12 +7,14 @@ mod drills;
 mod dynamic;
 mod journal;
 mod members;
+mod outages;
 mod properties;
 mod records;
 mod redis;
 mod requests;
 mod sessions;
 mod specification;
+mod trials;
 
 use super::refusal::Refusal;
 use super::{ApplyResult, Effect};

@@ -5,12 +5,12 @@ use super::fields::{
     required, required_token, write_address, write_choices, write_name, write_nanos, write_room, write_token,
 };
 use super::wire::log_proposal::Command as Wire;
-use super::{DecodeError, acme, certificate, redis, spec, wire};
+use super::{DecodeError, acme, certificate, records, redis, spec, wire};
 use crate::command::{Command, NewVerdict};
 use crate::drill::DrillOutcome;
 use crate::format::Format;
 use crate::ids::{
-    DrillId, Generation, Incarnation, NodeId, OperationId, ProviderCallId, Token, UpstreamName,
+    DrillId, Generation, Incarnation, NodeId, OperationId, ProviderCallId, Revision, Token, UpstreamName,
 };
 use crate::operation::{Fence, OperationKind, Outcome, Reason, Step, StepResult};
 use crate::state::Verdict;
@@ -108,6 +108,16 @@ pub(super) fn write(command: &Command) -> Wire {
         Command::Resume { expired } => Wire::Resume(wire::Resume { expired: *expired }),
         Command::CorrectClock { after, to } => {
             Wire::CorrectClock(wire::CorrectClock { after: *after, to_ms: to.0 })
+        }
+        Command::RecordOutages { outages } => Wire::RecordOutages(wire::RecordOutages {
+            outages: outages.iter().map(records::write_outage).collect(),
+        }),
+        Command::TrySpec { spec, duration } => Wire::TrySpec(wire::TrySpec {
+            spec: Some(spec::write(spec)),
+            duration_ns: write_nanos(*duration),
+        }),
+        Command::EndTrial { trial, failure } => {
+            Wire::EndTrial(wire::EndTrial { trial: trial.0, failure: failure.clone() })
         }
         Command::ResetBreaker => Wire::ResetBreaker(wire::ResetBreaker {}),
         Command::RaiseGeneration { generation, statement } => Wire::RaiseGeneration(wire::RaiseGeneration {
@@ -244,6 +254,14 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
         Wire::Pause(c) => Command::Pause { until: WallTime(c.until_ms), reason: c.reason },
         Wire::Resume(c) => Command::Resume { expired: c.expired },
         Wire::CorrectClock(c) => Command::CorrectClock { after: c.after, to: WallTime(c.to_ms) },
+        Wire::RecordOutages(c) => Command::RecordOutages {
+            outages: c.outages.into_iter().map(records::read_outage).collect::<Result<_, _>>()?,
+        },
+        Wire::TrySpec(c) => Command::TrySpec {
+            spec: spec::read(&required(c.spec, "spec")?)?,
+            duration: read_nanos(c.duration_ns),
+        },
+        Wire::EndTrial(c) => Command::EndTrial { trial: Revision(c.trial), failure: c.failure },
         Wire::ResetBreaker(wire::ResetBreaker {}) => Command::ResetBreaker,
         Wire::RaiseGeneration(c) => {
             Command::RaiseGeneration { generation: Generation(c.generation), statement: c.statement }

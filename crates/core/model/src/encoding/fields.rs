@@ -8,6 +8,7 @@ use crate::redis::RedisMode;
 use crate::state::Verdict;
 use crate::state::provider_call::ProviderCallOutcome;
 use crate::state::ticket_keys::TicketSecret;
+use crate::state::trial::TrialOutcome;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -140,6 +141,7 @@ choice!(
 );
 choice!(ProviderCallOutcome, LogErrandEnd, [Accepted, Refused, Unanswered, NotMade, WaitedOut]);
 choice!(DrillOutcome, LogDrillOutcome, [Passed, Failed, Aborted, Abandoned]);
+choice!(TrialOutcome, LogTrialOutcome, [Kept, Undone, Failed, Superseded]);
 choice!(RedisMode, LogRedisMode, [Paired, Solo]);
 choice!(Outcome, LogOutcome, [Verified, Unverified, Aborted]);
 

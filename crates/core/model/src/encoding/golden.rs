@@ -56,6 +56,7 @@ fn states() -> Vec<(&'static str, State)> {
         ("state-corrected-clock", samples::state_with_corrected_clock()),
         ("state-records", samples::state_with_records()),
         ("state-exposed-account", samples::state_with_exposed_account()),
+        ("state-outages", samples::state_with_outages()),
     ]
 }
 

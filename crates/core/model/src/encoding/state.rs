@@ -5,12 +5,15 @@ use super::fields::{
     WireEnum, read_address, read_name, read_nanos, read_room, read_secret, required, required_token,
     write_address, write_name, write_nanos, write_room, write_token,
 };
-use super::{DecodeError, acme, certificate, drill, operation, provider_call, redis, request, spec, wire};
+use super::{
+    DecodeError, acme, certificate, drill, operation, provider_call, records, redis, request, spec, wire,
+};
 use crate::format::Format;
 use crate::ids::{
     Epoch, FloatingIpName, Generation, Incarnation, NodeId, ProviderCallId, Revision, RoomKey, UpstreamName,
 };
 use crate::state::failures::{FailedOwners, LostIncarnation};
+use crate::state::outage::OutageLog;
 use crate::state::ticket_keys::TicketKey;
 use crate::state::upstream_index::UpstreamIndex;
 use crate::state::{
@@ -71,6 +74,9 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
         withdrawn_certificates: state.withdrawn_certificates.iter().map(certificate::write).collect(),
         acme_json: acme::write(&state.acme),
         resolved: state.resolved.iter().map(write_addresses).collect(),
+        outages_since_ms: state.outages.since.0,
+        outages: state.outages.entries.iter().map(records::write_outage).collect(),
+        trial: state.trial.as_ref().map(records::write_trial),
     }
 }
 
@@ -127,6 +133,11 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
     if format < Format::RECORDS && !state.retired_names.is_empty() {
         return Err(DecodeError::invalid("retired_names", "this format has none"));
     }
+    let has_outages = state.outages_since_ms > 0 || !state.outages.is_empty();
+    if format < Format::EXCLUSIONS && (has_outages || state.trial.is_some()) {
+        return Err(DecodeError::invalid("outages", "this format has neither outages nor trials"));
+    }
+    let outages = state.outages.into_iter().map(records::read_outage).collect::<Result<_, _>>()?;
     let written = state.spec.as_ref().map(spec::read).transpose()?;
     let pins = table(state.pins, "pins", read_pin)?.into();
     let sessions = EmbeddedSessions { token: required_token(state.sessions_token)?, pins };
@@ -185,6 +196,8 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
             certificate::read,
         )?,
         acme: acme::read(&state.acme_json)?,
+        outages: OutageLog { since: WallTime(state.outages_since_ms), entries: Arc::new(outages) },
+        trial: state.trial.map(records::read_trial).transpose()?,
         upstream_index: UpstreamIndex::default(),
     };
     if let Some(written) = written {

@@ -8,6 +8,8 @@ use crate::operation::{OperationKind, Reason};
 use crate::request::{CallDigest, Precondition, RequestId, StateObject};
 use crate::spec::AnnounceMode;
 use crate::state::State;
+use crate::state::outage::{Outage, OutageLog};
+use crate::state::trial::{Trial, TrialOutcome};
 use crate::time::WallTime;
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,4 +100,38 @@ pub(crate) fn switchover_with_close() -> Command {
         overrides: Vec::new(),
         detection: Duration::ZERO,
     }
+}
+
+fn outages() -> Vec<Outage> {
+    let outage = |began, ended: Option<u64>| Outage {
+        ip: "public".parse().unwrap(),
+        began: WallTime(began),
+        ended: ended.map(WallTime),
+        is_lower_bound: ended.is_some(),
+        cause: "there was no quorum".to_owned(),
+    };
+    vec![outage(1_000, Some(9_000)), outage(20_000, None)]
+}
+
+/// A state with outages, and a trial that was undone.
+pub(crate) fn state_with_outages() -> State {
+    let trial = Trial {
+        revision: Revision(40),
+        by: "admin anna".to_owned(),
+        until: WallTime(60_000),
+        outcome: Some(TrialOutcome::Undone),
+        failure: "no upstream is healthy".to_owned(),
+    };
+    let outages = OutageLog { since: WallTime(500), entries: Arc::new(outages().into()) };
+    State { outages, trial: Some(trial), ..state_with_exposed_account() }
+}
+
+/// The commands for outages and trials.
+pub(crate) fn commands_of_format_17() -> [(&'static str, Command); 3] {
+    let failure = Some("no upstream is healthy".to_owned());
+    [
+        ("record-outages", Command::RecordOutages { outages: outages() }),
+        ("try-spec", Command::TrySpec { spec: Arc::new(spec()), duration: Duration::from_mins(2) }),
+        ("end-trial", Command::EndTrial { trial: Revision(40), failure }),
+    ]
 }

@@ -116,6 +116,12 @@ pub struct FloatingIpSpec {
 }
 
 impl FloatingIpSpec {
+    /// Whether its owner goes on serving while there is no quorum.
+    pub fn serves_without_quorum(&self) -> bool {
+        self.provider.is_routed()
+            && self.on_quorum_unknown.is_none_or(|policy| policy == OnQuorumUnknown::ServeFrozen)
+    }
+
     /// Returns the port at which the cluster probes the address. It is the first port without TLS, so that a
     /// bad certificate does not look like a lost address.
     pub fn probe_port(&self) -> Option<u16> {

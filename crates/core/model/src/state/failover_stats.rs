@@ -84,7 +84,7 @@ pub struct TriggerStats {
     /// Time from the start of the fence until the target was observed to hold the address. It approximates
     /// the outage for new connections after the decision.
     pub handover: Option<DurationPercentiles>,
-    /// The handover and the detection together.
+    /// The time in which clients were not served.
     pub outage: Option<DurationPercentiles>,
     /// Time from the assignment of the token until the target was observed to hold the address.
     pub arrival: Option<DurationPercentiles>,
@@ -107,7 +107,8 @@ impl FailoverStats {
                 by_way.entry(way).or_default().push(operation);
             }
         }
-        let rows = by_way.into_iter().filter_map(|(way, moves)| Some((way, TriggerStats::of(&moves)?)));
+        let rows =
+            by_way.into_iter().filter_map(|(way, moves)| Some((way, TriggerStats::of(state, &moves)?)));
         Self { rows: rows.collect() }
     }
 
@@ -130,7 +131,7 @@ impl FailoverStats {
 }
 
 impl TriggerStats {
-    fn of(moves: &[&Operation]) -> Option<Self> {
+    fn of(state: &State, moves: &[&Operation]) -> Option<Self> {
         let spread = |measure: &dyn Fn(&Operation) -> Option<Duration>| {
             DurationPercentiles::of(moves.iter().filter_map(|operation| measure(operation)).collect())
         };
@@ -140,7 +141,7 @@ impl TriggerStats {
         Some(Self {
             steps: steps.collect(),
             handover: spread(&|operation| between(operation, Step::Fence, Step::Observe)),
-            outage: spread(&Operation::outage),
+            outage: spread(&|operation| Some(state.outage_of(operation)?.length(state.wall))),
             arrival: spread(&|operation| between(operation, Step::Move, Step::Observe)),
             whole: spread(&whole)?,
         })

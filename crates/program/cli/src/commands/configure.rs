@@ -7,3 +7,4 @@ mod reverted;
 pub(crate) mod schema;
 pub mod spec_arguments;
 pub(crate) mod specs;
+mod trial;

@@ -4,6 +4,7 @@ pub mod bundle;
 pub(crate) mod console;
 pub(crate) mod events;
 pub(crate) mod explain;
+mod problem_text;
 pub(crate) mod quorum;
 pub(crate) mod rto;
 pub(crate) mod status;

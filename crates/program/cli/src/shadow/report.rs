@@ -178,7 +178,7 @@ impl ShadowReporter {
                     OperationKind::Placement => {
                         Some(("placed".to_owned(), format!("{ip} would be at {}", name(ended.target))))
                     }
-                    _ => notification_text::ended(ip, ended, *outcome, &name)
+                    _ => notification_text::ended(state, ended, *outcome)
                         .map(|notification| (notification.about, notification.title)),
                 })
             }

@@ -18,6 +18,10 @@ pub(crate) struct AddressSummary {
     /// Whether the external probes reach the owner.
     pub served: Fact,
     pub failover: Fact,
+    /// Whether a failover by an operator has a target.
+    pub has_able_standby: bool,
+    /// The share of the last 30 days in which the address was served.
+    pub availability: Option<String>,
     /// The target of the running move.
     pub moving: Option<String>,
 }
@@ -32,6 +36,8 @@ pub(super) fn summaries(view: &ClusterView<'_>, now_ms: u64) -> Vec<AddressSumma
         owner: owner(view, ip, now_ms),
         served: served(view, ip),
         failover: failover(view, ip),
+        has_able_standby: view.has_able_standby(ip),
+        availability: ip.availability.as_ref().map(v1::Availability::text),
         moving: ip.operation.as_ref().map(|operation| operation.target_name.clone()),
     };
     view.state.floating_ips.iter().map(summary).collect()
@@ -51,7 +57,16 @@ fn owner(view: &ClusterView<'_>, ip: &v1::FloatingIpState, now_ms: u64) -> Fact 
 
 fn served(view: &ClusterView<'_>, ip: &v1::FloatingIpState) -> Fact {
     if view.leader.is_none() {
-        return Severity::Unknown.of("Unknown without the leader");
+        // A node without a quorum names the addresses that nobody serves.
+        let is_down = |headline: &v1::Headline| {
+            headline.text.starts_with("DOWN")
+                && headline.text.split([' ', ',', '(', ')']).any(|word| word == ip.address)
+        };
+        return if view.health().and_then(|health| health.headline.as_ref()).is_some_and(is_down) {
+            Severity::Critical.of("No: there is no quorum")
+        } else {
+            Severity::Unknown.of("Unknown without the leader")
+        };
     }
     let truth = view.truth(&ip.name);
     let probes = truth.map_or(&[][..], |truth| &truth.outside);
@@ -59,7 +74,8 @@ fn served(view: &ClusterView<'_>, ip: &v1::FloatingIpState) -> Fact {
     if let Some(unable) =
         truth.and_then(|truth| truth.unable.iter().find(|unable| Some(unable.node) == owner))
     {
-        return Severity::Critical.of(format!("No: {}", unable.why));
+        let line = format!("No: {}", unable.why);
+        return Severity::Critical.of(view.without_known_reason(&line));
     }
     if truth.is_some_and(|truth| truth.lacks_certificate) {
         return Severity::Critical.of("Not by HTTPS: there is no certificate");
@@ -101,7 +117,7 @@ fn failover(view: &ClusterView<'_>, ip: &v1::FloatingIpState) -> Fact {
             Severity::Warning.of("Not automatic during the pause")
         }
         Some(forecast) if !forecast.possible() => {
-            Severity::Warning.of(format!("Not possible: {}", forecast.why_not.join("; ")))
+            Severity::Warning.of(format!("Not possible: {}", view.why_no_failover(forecast)))
         }
         Some(forecast) => Severity::Good.of(format!(
             "Possible, to {}: about {} after a crash, {} after silence",

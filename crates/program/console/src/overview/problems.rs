@@ -15,6 +15,10 @@ pub(crate) struct Problem {
     pub title: String,
     pub consequence: String,
     pub remedy: String,
+    /// What follows from the cause, one line each.
+    pub details: Vec<String>,
+    /// The floating IP that it concerns, if there is exactly one.
+    pub ip: Option<String>,
     /// The page's action that repairs it.
     pub action: Option<Repair>,
 }
@@ -29,7 +33,15 @@ pub(crate) enum Repair {
 }
 
 fn problem(severity: Severity, title: String, consequence: &str, remedy: &str) -> Problem {
-    Problem { severity, title, consequence: consequence.to_owned(), remedy: remedy.to_owned(), action: None }
+    Problem {
+        severity,
+        title,
+        consequence: consequence.to_owned(),
+        remedy: remedy.to_owned(),
+        details: Vec::new(),
+        ip: None,
+        action: None,
+    }
 }
 
 pub(super) fn unreachable(observations: &Observations) -> Problem {
@@ -38,13 +50,36 @@ pub(super) fn unreachable(observations: &Observations) -> Problem {
     problem(
         Severity::Critical,
         format!("No response from {}", list(errors.collect())),
-        "The nodes are down, or this host cannot reach them. The service may still work.",
+        "The nodes are down, or this host cannot reach them. The state of the service is unknown.",
         "Check the network and the certificate, then run `systemctl status twinsite-node` on the hosts.",
     )
 }
 
 /// Returns all problems, the most severe first.
 pub(super) fn all(view: &ClusterView<'_>, now_ms: u64) -> Vec<Problem> {
+    match view.problems() {
+        [] => derive(view, now_ms),
+        known => known.iter().map(of_cluster).collect(),
+    }
+}
+
+fn of_cluster(known: &v1::Problem) -> Problem {
+    let action = match known.repair() {
+        v1::Repair::Resume => Some(Repair::Resume),
+        v1::Repair::ResetBreaker => Some(Repair::ResetBreaker),
+        v1::Repair::Failover => Some(Repair::Failover),
+        v1::Repair::Rollback | v1::Repair::Unspecified => None,
+    };
+    Problem {
+        details: known.consequences.clone(),
+        ip: (!known.floating_ip.is_empty()).then(|| known.floating_ip.clone()),
+        action,
+        ..problem(known.severity().into(), known.title.clone(), &known.effect, &known.remedy)
+    }
+}
+
+/// Derives the problems from the state, for an older leader, and for the time in which no leader responds.
+fn derive(view: &ClusterView<'_>, now_ms: u64) -> Vec<Problem> {
     let state = view.state;
     let alarms = view.leader_health().map_or(&[][..], |health| &health.alarms);
     let mut found: Vec<_> = alarms.iter().map(|alarm| of_alarm(alarm, state)).collect();

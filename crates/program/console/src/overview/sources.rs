@@ -4,6 +4,7 @@ use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use twinsite_api::v1;
+pub(crate) use twinsite_api::view::duration;
 use twinsite_api::view::{ClusterView, NodeView};
 
 /// The newest responses of a cluster.
@@ -77,18 +78,6 @@ pub(super) fn quorum(view: &ClusterView<'_>) -> Fact {
         None => Severity::Good.of(format!("{leader} leads")),
         Some(0) => Severity::Warning.of(format!("{leader} leads; no further node may fail")),
         Some(count) => Severity::Good.of(format!("{leader} leads; {} may fail", counted(count, "more node"))),
-    }
-}
-
-/// Formats a duration in its largest unit.
-pub(crate) fn duration(ms: u64) -> String {
-    match ms {
-        0..1_000 => format!("{ms} ms"),
-        1_000..10_000 => format!("{}.{} s", ms / 1_000, ms % 1_000 / 100),
-        10_000..120_000 => format!("{} s", ms / 1_000),
-        120_000..7_200_000 => format!("{} min", ms / 60_000),
-        7_200_000..172_800_000 => format!("{} h", ms / 3_600_000),
-        _ => format!("{} days", ms / 86_400_000),
     }
 }
 

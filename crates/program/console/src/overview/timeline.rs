@@ -10,7 +10,7 @@ use twinsite_model::{DrillOutcome, Reason, Step};
 /// Number of entries in the timeline.
 const ENTRIES_MAX: usize = 6;
 
-/// A move of an address, or a switch of the primary Redis.
+/// A move or an outage of an address, or a switch of the primary Redis.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct TimelineEntry {
     pub title: String,
@@ -21,8 +21,9 @@ pub(crate) struct TimelineEntry {
     /// Duration so far.
     pub duration_ms: u64,
     pub is_running: bool,
-    /// Time for which new connections were not served, if that is known.
+    /// Time in which clients were not served, if that is known.
     pub outage_ms: Option<u64>,
+    pub is_outage_lower_bound: bool,
     pub phases: Vec<Phase>,
 }
 
@@ -56,7 +57,15 @@ pub(super) fn entries(view: &ClusterView<'_>, now_ms: u64) -> Vec<TimelineEntry>
     let moves = running.chain(state.history.iter().rev().take(ENTRIES_MAX)).map(|it| of_move(it, now_ms));
     let switches =
         state.redis.iter().flat_map(|redis| redis.moves.iter().rev().take(ENTRIES_MAX)).map(of_switch);
-    let mut entries: Vec<_> = moves.chain(switches).collect();
+    // A move shows its own outage.
+    let has_move = |outage: &v1::Outage| {
+        let all = state.floating_ips.iter().filter_map(|ip| ip.operation.as_ref()).chain(&state.history);
+        all.filter(|it| it.floating_ip == outage.floating_ip).filter_map(|it| it.steps.first()).any(|step| {
+            (outage.began_ms..=outage.began_ms + outage.length_ms(now_ms)).contains(&step.started_ms)
+        })
+    };
+    let outages = state.outages.iter().filter(|it| !has_move(it)).map(|it| of_outage(it, now_ms));
+    let mut entries: Vec<_> = moves.chain(switches).chain(outages).collect();
     entries.sort_unstable_by_key(|entry| Reverse((entry.is_running, entry.began_ms)));
     entries.truncate(ENTRIES_MAX);
     entries
@@ -105,7 +114,23 @@ fn of_move(operation: &v1::Operation, now_ms: u64) -> TimelineEntry {
         duration_ms: ended_ms.saturating_sub(began_ms),
         is_running,
         outage_ms: operation.outage_ms,
+        is_outage_lower_bound: operation.outage_at_least,
         phases,
+    }
+}
+
+fn of_outage(outage: &v1::Outage, now_ms: u64) -> TimelineEntry {
+    let (is_running, duration_ms) = (outage.ended_ms == 0, outage.length_ms(now_ms));
+    TimelineEntry {
+        title: format!("{}: outage", outage.floating_ip),
+        evidence: vec![outage.cause.clone()],
+        outcome: if is_running { Severity::Critical.of("still down") } else { Severity::Good.of("over") },
+        began_ms: outage.began_ms,
+        duration_ms,
+        is_running,
+        outage_ms: (!is_running).then_some(duration_ms),
+        is_outage_lower_bound: outage.at_least,
+        phases: vec![Phase { name: "down", offset_ms: 0, duration_ms, detail: outage.cause.clone() }],
     }
 }
 
@@ -132,6 +157,7 @@ fn of_switch(switch: &v1::RedisMove) -> TimelineEntry {
         began_ms: switch.began_ms,
         duration_ms,
         is_running: false,
+        is_outage_lower_bound: false,
         outage_ms: None,
         phases: vec![Phase { name: Step::Move.as_str(), offset_ms: 0, duration_ms, detail: String::new() }],
     }

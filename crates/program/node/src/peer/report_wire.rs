@@ -15,8 +15,8 @@ use twinsite_controller::report::{
 };
 use twinsite_controller::{
     Alarm, AnnouncedView, CertificateView, EndpointView, FloatingIpView, HealthDigest, LoadView, MediaView,
-    NodeReport, OutsideView, ProviderDigest, ProviderView, RedisRole, RedisServerView, RedisView, StoreView,
-    UpstreamView, VoteChanges,
+    NodeReport, OutsideView, ProviderDigest, ProviderView, QuorumGap, RedisRole, RedisServerView, RedisView,
+    StoreView, UpstreamView, VoteChanges,
 };
 use twinsite_model::{
     FloatingIpName, Format, HardwareAddress, Incarnation, NodeId, ProviderCallId, ProviderCallOutcome,
@@ -75,6 +75,10 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
         relays: report.load.relays,
         full: report.load.is_full,
         busy: report.load.is_busy,
+        quorum_gap: report.quorum_gap.map(|gap| pb::ReportedQuorumGap {
+            began_ms: u64::try_from(gap.began.as_millis()).unwrap_or(u64::MAX),
+            ended_ms: u64::try_from(gap.ended.as_millis()).unwrap_or(u64::MAX),
+        }),
         faults: faults_to_pb(report.faults),
         redis: Some(redis_to_pb(report.redis)),
         certificate: report.certificate.map(|certificate| pb::ReportedCertificate {
@@ -322,6 +326,10 @@ pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessag
         node: NodeId(m.node),
         incarnation: Incarnation(m.incarnation),
         seq: m.sequence,
+        quorum_gap: m.quorum_gap.map(|gap| QuorumGap {
+            began: Duration::from_millis(gap.began_ms),
+            ended: Duration::from_millis(gap.ended_ms),
+        }),
         format_max: Format(m.format_max),
         version: m.version,
         applied: Revision(m.applied),

@@ -7,8 +7,9 @@ pub(crate) mod headline;
 pub(crate) mod health;
 mod hosts;
 mod members;
+mod new_addresses;
 mod reported;
-mod voters;
+pub(crate) mod voters;
 
 use super::drills::follower;
 use super::drills::runner::{ClusterAccess, DrillRunner, live_scenarios, reject_repetition};
@@ -75,8 +76,7 @@ impl NodeBackend {
     }
 
     fn voters(&self) -> Voters {
-        let heard = self.shared.node.peers_heard.lock().clone();
-        Voters::new(self.shared.node.me, &self.shared.node.raft.status().borrow(), &heard)
+        Voters::of(&self.shared)
     }
 
     fn leader(&self) -> Option<NodeId> {
@@ -146,7 +146,7 @@ impl NodeBackend {
         if *refusal == OperatorRefusal::NotLeader {
             return self.not_leader(self.leader().filter(|leader| *leader != self.shared.node.me));
         }
-        convert::refusal(refusal)
+        convert::refusal(&self.local_state(), refusal)
     }
 
     pub(super) async fn reports(&self) -> Vec<NodeReport> {
@@ -174,6 +174,10 @@ impl ApiBackend for NodeBackend {
 
     fn local_state(&self) -> Arc<State> {
         self.shared.node.raft.state()
+    }
+
+    fn now(&self) -> twinsite_model::WallTime {
+        TokioRuntime::wall_now()
     }
 
     fn require_leader(&self) -> Result<(), ApiError> {
@@ -379,7 +383,8 @@ impl ApiBackend for NodeBackend {
     async fn transfer_leadership(&self, caller: &str, node: NodeId, dry_run: bool) -> Result<(), ApiError> {
         self.confirm_leadership().await?;
         if !self.shared.node.raft.status().borrow().voters().any(|voter| voter == node) {
-            return Err(ApiError::new(ErrorReason::UnknownNode, TransferError::NotVoter(node).to_string()));
+            let problem = format!("{} has no vote, so it cannot lead", self.local_state().node_name(node));
+            return Err(ApiError::new(ErrorReason::UnknownNode, problem));
         }
         if dry_run || node == self.shared.node.me {
             return Ok(());

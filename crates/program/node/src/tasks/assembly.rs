@@ -22,7 +22,7 @@ use super::traffic::moved_calls::MovedCalls;
 use super::traffic::redis::{LocalRedisDriver, serve_endpoint};
 use super::traffic::restarting::InstanceRestarter;
 use super::traffic::{acme, dynamic_upstreams, file_roots, passive, ticket_keys};
-use super::{exclusions, founding, known_spec};
+use super::{exclusions, founding, known_spec, last_activity};
 use crate::error::NodeError;
 use crate::incident::{IncidentSender, LocalIncarnation};
 use std::path::Path;
@@ -33,8 +33,8 @@ use tokio_util::sync::CancellationToken;
 use twinsite_announce::Announcer;
 use twinsite_api::WatchHub;
 use twinsite_cluster_tasks::{
-    BootstrapInput, ExternalProber, PathMonitor, PermitIssuer, ProbeSender, RecoveryNote, ReportBuilder,
-    SHUTDOWN_DRAIN_MAX, ShutdownCause, StateReconciler, TaskInputs, shut_down, urgent_runtime,
+    BootstrapInput, PathMonitor, PermitIssuer, RecoveryNote, ReportBuilder, SHUTDOWN_DRAIN_MAX,
+    ShutdownCause, StateReconciler, TaskInputs, shut_down, urgent_runtime,
 };
 use twinsite_consensus::{RaftStopReason, TokioRuntime};
 use twinsite_health::MediaProbes;
@@ -101,8 +101,6 @@ struct Assembly {
     loaded: HostConfig,
     shared: Arc<NodeShared>,
     tasks: TaskSet,
-    sender: Arc<dyn ProbeSender>,
-    outside: Arc<ExternalProber>,
     announced: AnnouncementHandle,
     media: MediaForwarder,
     hub: WatchHub,
@@ -114,11 +112,8 @@ struct Assembly {
 
 impl Assembly {
     fn new(loaded: HostConfig, shared: Arc<NodeShared>) -> Self {
-        let sender: Arc<dyn ProbeSender> = Arc::new(KernelProbeSender::new(loaded.node.dial.clone()));
         Self {
             tasks: TaskSet::new(shared.node.supervisor.clone(), shared.node.stop.clone()),
-            outside: Arc::new(ExternalProber::new(Arc::clone(&sender))),
-            sender,
             announced: AnnouncementHandle::start(&loaded),
             media: MediaForwarder::new(&loaded.me, MediaProbes::start(loaded.node.dial.clone())),
             hub: WatchHub::new(shared.node.raft.state(), CHANGES_KEPT),
@@ -130,7 +125,8 @@ impl Assembly {
     }
 
     fn start_reconciler(&mut self) -> JoinHandle<()> {
-        let Self { loaded, shared, tasks, outside, .. } = self;
+        let Self { loaded, shared, tasks, .. } = self;
+        let outside = &shared.outside;
         let node = &shared.node;
         let incarnation = LocalIncarnation { node: node.me, incarnation: node.incarnation };
         let (incidents, reports) = IncidentSender::new(&loaded.node.data, incarnation, node.raft.state());
@@ -163,7 +159,8 @@ impl Assembly {
     /// Starts the probes, the reports and the announcements. Returns the monitor that reads their findings.
     fn start_observers(&mut self, recovery: Option<RecoveryNote>) -> ReadinessMonitor {
         let permits = self.start_redis();
-        let Self { loaded, shared, tasks, outside, .. } = self;
+        let Self { loaded, shared, tasks, .. } = self;
+        let outside = &shared.outside;
         let (preflight, obstacles) = Preflight::new(Arc::clone(shared), loaded.node.clone());
         tasks.optional("the preflight checks", preflight.run());
         let network = KernelNetwork::new(Arc::clone(shared), loaded.node.clone());
@@ -176,7 +173,8 @@ impl Assembly {
             obstacles: obstacles.clone(),
             permits,
         };
-        let paths = PathMonitor::new(Arc::clone(&shared.node), network, Arc::clone(&self.sender));
+        let sender = Arc::new(KernelProbeSender::new(loaded.node.dial.clone()));
+        let paths = PathMonitor::new(Arc::clone(&shared.node), network, sender);
         let findings = paths.findings();
         let files = loaded
             .node
@@ -235,6 +233,10 @@ impl Assembly {
         tasks.optional("the copy of the specification", storing);
         let storing = exclusions::keep_stored(config.data.clone(), node.raft.membership_check().clone());
         tasks.optional("the copy of the exclusions", storing);
+        if loaded.me.kind.votes() {
+            let storing = last_activity::keep_stored(config.data.clone(), node.quorum.clone());
+            tasks.optional("the record of the last quorum", storing);
+        }
         tasks.vital("the rules for media", self.media.clone().run());
         tasks.vital(
             "the rules and routes of this host",

@@ -25,10 +25,14 @@ pub(super) async fn keep_stored(config: NodeConfig, raft: Raft, quorum: QuorumWa
             continue;
         }
         let Some(spec) = state.spec_as_written().cloned() else { continue };
-        let (config, me) = (Arc::clone(&config), raft.node());
+        let (config, me, is_first) = (Arc::clone(&config), raft.node(), stored.is_none());
         let store = tokio::task::spawn_blocking(move || {
             EndpointSettings::store(EndpointSettings::of(&spec).as_ref(), &config.data)?;
-            KnownSpec::store(&config, me, &spec)
+            KnownSpec::store(&config, me, &spec)?;
+            if is_first && let Some(warning) = KnownSpec::ignored_file(&config) {
+                tracing::warn!("{warning}");
+            }
+            std::io::Result::Ok(())
         });
         if let Ok(Err(error)) = store.await {
             tracing::warn!(%error, "the agreed specification could not be stored");

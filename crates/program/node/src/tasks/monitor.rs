@@ -1,6 +1,5 @@
 //! Observes this node, for the leader's decisions and for operators.
 
-pub(crate) mod alarm_text;
 mod gauges;
 pub(crate) mod health_votes;
 mod metric_help;

@@ -1,6 +1,7 @@
 //! Starts a node: data directory, guardian, consensus and proxy.
 
 use super::address::floating_ip_deps;
+use super::address::paths::KernelProbeSender;
 use super::address::provider_clients::ProviderClients;
 use super::address::relay::HostRelay;
 use super::assembly::{GUARDIAN_TIMEOUT, run_until_stopped};
@@ -23,7 +24,7 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use twinsite_acme::KeyStore;
 use twinsite_announce::forget_tokens;
-use twinsite_cluster_tasks::{Connections, NodeContext, ProviderStatusMap, RecoveryNote};
+use twinsite_cluster_tasks::{Connections, ExternalProber, NodeContext, ProviderStatusMap, RecoveryNote};
 use twinsite_consensus::{DiskError, RedbDisk};
 use twinsite_health::UpstreamProbes;
 use twinsite_model::{Generation, Incarnation};
@@ -120,6 +121,7 @@ async fn run_node(
     peers.identify_with(&raft);
     let statuses = ProviderStatusMap::new(provider_clients.budgets.clone());
     let node = NodeContext::start(incarnation, raft.clone(), peers.clone(), statuses);
+    super::last_activity::load(&data, &node.quorum);
     renewal::start(&credentials, &peers, transport, &node.supervisor, &node.stop);
     let store = rooms::store(&loaded, &raft, &peers)?;
     let mut options = SessionsOptions::new(loaded.me.id);
@@ -143,6 +145,7 @@ async fn run_node(
         relay: proxy.clone().map(start_relay),
         proxy,
         probes: Arc::new(UpstreamProbes::start(loaded.node.dial.clone(), loaded.me.id.0)),
+        outside: Arc::new(ExternalProber::new(Arc::new(KernelProbeSender::new(loaded.node.dial.clone())))),
         guard,
         provider_clients,
         traffic_history: TrafficHistory::default(),

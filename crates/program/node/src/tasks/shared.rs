@@ -11,7 +11,7 @@ use crate::peer::{CertificateDeps, PeerClient};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use twinsite_acme::KeyStore;
-use twinsite_cluster_tasks::{Connections, NodeContext};
+use twinsite_cluster_tasks::{Connections, ExternalProber, NodeContext};
 use twinsite_consensus::TokioRuntime;
 use twinsite_health::UpstreamProbes;
 use twinsite_model::NodeName;
@@ -37,6 +37,8 @@ pub(super) struct NodeShared {
     pub relay: Option<HostRelay>,
     /// Probes of the upstreams; without targets on a witness.
     pub probes: Arc<UpstreamProbes>,
+    /// Probes of the floating IPs.
+    pub outside: Arc<ExternalProber>,
     /// Connection to the guardian; a node that may not own addresses needs none.
     pub guard: Option<GuardianHandle>,
     /// API clients of the providers for which this host has credentials.

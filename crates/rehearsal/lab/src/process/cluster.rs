@@ -102,7 +102,7 @@ pub struct Cluster {
     /// The nodes' own disks, if any. Declared before their folder, so that they are unmounted first.
     disks: BTreeMap<NodeName, Disk>,
     _block: Arc<LoopbackBlock>,
-    _temporary: Option<tempfile::TempDir>,
+    temporary: Option<tempfile::TempDir>,
 }
 
 impl Cluster {
@@ -167,9 +167,13 @@ impl Cluster {
             webhook,
             disks,
             _block: block,
-            _temporary: temporary,
+            temporary,
         };
-        cluster.bring_up(progress).await?;
+        if let Err(error) = cluster.bring_up(progress).await {
+            // The message names the logs.
+            cluster.temporary.iter_mut().for_each(|folder| folder.disable_cleanup(true));
+            return Err(error);
+        }
         Ok(cluster)
     }
 

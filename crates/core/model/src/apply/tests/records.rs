@@ -38,7 +38,7 @@ fn records_of_removed_items_are_dropped() {
     cluster.done(Command::RetireNode { node: NodeId(2) });
     fewer.nodes.remove(1);
     let events = cluster.done(Command::ApplySpec { spec: Arc::new(fewer) });
-    assert_eq!(events, [Event::SpecApplied]);
+    assert_eq!(events, [Event::SpecApplied { by: "controller".to_owned() }]);
     assert_eq!(cluster.state.spec_revision, Revision(cluster.index));
     assert!(!cluster.state.verdicts.contains_key(&name));
     assert!(!cluster.state.drains.contains_key(&name));

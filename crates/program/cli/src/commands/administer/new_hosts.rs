@@ -30,7 +30,13 @@ pub(crate) async fn replace(arguments: &ReplaceArguments) -> Result<Exit, CliErr
     };
     let former_ip = folder.former_node(&arguments.node).map_or(model.peer.ip(), |node| node.peer.ip());
     let new = match former {
-        Some(former) if has_never_started(&client, former.id).await? => former,
+        // The command is repeated, unless it corrects the address.
+        Some(former)
+            if arguments.address.is_none_or(|ip| ip == former.peer.ip())
+                && has_never_started(&client, former.id).await? =>
+        {
+            former
+        }
         former => {
             if let Some(former) = former {
                 remove_former(&client, &former, arguments.yes).await?;
@@ -61,7 +67,7 @@ async fn move_redis_server(client: &Client, node: &NodeSpec, from: IpAddr) -> Re
     server.address.set_ip(node.peer.ip());
     let text = format!("its Redis server is expected at {}", server.address);
     let json = String::from_utf8_lossy(&spec::to_json(&spec)).into_owned();
-    client.replace_spec(json, Revision(state.spec_revision), false).await?;
+    client.replace_spec(json, Revision(state.spec_revision), false, None).await?;
     output::line(&text)
 }
 

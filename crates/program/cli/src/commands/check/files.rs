@@ -1,18 +1,31 @@
-//! Checks the files with secrets, and the directories that routes publish.
+//! Checks the files with secrets, the host's specification, and the directories that routes publish.
 
 use super::findings::Findings;
 use std::path::Path;
 use twinsite_diagnostics::{one_line, read_text};
 use twinsite_model::spec::{RouteSpec, matches_wildcards};
 use twinsite_node_config::config::HostConfig;
+use twinsite_node_config::known_spec::KnownSpec;
 
 /// Maximum size of a file with a password, token or URL.
 const SECRET_BYTES_MAX: usize = 4_096;
 
 pub(super) fn check_files(loaded: &HostConfig) -> Findings {
     Findings {
-        problems: loaded.node.secret_files().iter().filter_map(|path| unusable_secret(path)).collect(),
-        warnings: loaded.spec.routes.iter().filter_map(published_dot_file).collect(),
+        problems: loaded
+            .node
+            .secret_files()
+            .iter()
+            .filter_map(|path| unusable_secret(path))
+            .chain(KnownSpec::foreign_data(&loaded.node))
+            .collect(),
+        warnings: loaded
+            .spec
+            .routes
+            .iter()
+            .filter_map(published_dot_file)
+            .chain(KnownSpec::ignored_file(&loaded.node))
+            .collect(),
     }
 }
 

@@ -11,6 +11,9 @@ use twinsite_diagnostics::one_line;
 
 pub(super) async fn run(arguments: &ClientArguments) -> Result<Exit, CliError> {
     let checked = connect(arguments)?.check_hosts(v1::CheckHostsRequest::default(), Duration::ZERO).await?;
+    if let Some(warning) = checked.bootstrap_warning() {
+        anstream::eprintln!("warning: {}", one_line(&warning));
+    }
     let mut problems = checked.differences;
     for host in &checked.hosts {
         let lines = host.faults.iter().chain([&host.error]).filter(|line| !line.is_empty());

@@ -2,6 +2,7 @@
 
 use super::reverted::{self, RevertedChange, SpecHistoryEntry};
 use super::spec_arguments::ApplyArguments;
+use super::trial::{self, TrialRequest};
 use crate::commands::arguments::ClientArguments;
 use crate::commands::confirm;
 use crate::commands::connect::{agreed_spec, connect, stored_spec};
@@ -27,6 +28,7 @@ pub(crate) async fn run(arguments: &ApplyArguments) -> Result<Exit, CliError> {
         wanted: &wanted,
         undoes: RevertPolicy::ByAccident { ask: !arguments.yes },
         force: arguments.force,
+        trial: arguments.trial.map(|length| TrialRequest { length: length.0, waits: !arguments.no_wait }),
     };
     propose_spec(&client, &arguments.client, &proposed, arguments.dry_run).await
 }
@@ -51,6 +53,7 @@ pub(crate) struct SpecProposal<'a> {
     pub undoes: RevertPolicy,
     /// Whether the nodes need not be able to serve it.
     pub force: bool,
+    pub trial: Option<TrialRequest>,
 }
 
 /// How to treat changes that undo an earlier one.
@@ -74,6 +77,9 @@ pub(crate) async fn propose_spec(
 ) -> Result<Exit, CliError> {
     let wanted = proposed.wanted;
     let (former, seen) = committed_spec(client).await?;
+    if proposed.trial.is_some() {
+        trial::require_format(seen.format)?;
+    }
     let revision = seen.state;
     let found = changes(&former, wanted);
     // A JSON dry run keeps the same output format when there are no changes.
@@ -97,15 +103,25 @@ pub(crate) async fn propose_spec(
         };
         return preview(arguments, &Preview { revision, found, reverted, warnings, refusal });
     }
-    if !arguments.json {
+    // The probes only warn, so a cluster that cannot run them takes the change without.
+    let checked = client.check_spec(&json_of(wanted), proposed.force).await.unwrap_or_default();
+    let warnings = if checked.spec_revision == 0 { warnings } else { checked.warnings };
+    let breaks_route = !checked.broken_routes.is_empty() && proposed.trial.is_none();
+    if arguments.json {
+        list(&[], &[], &warnings)?;
+    } else {
         list(&found, &reverted, &warnings)?;
         let uses = proposed.undoes == RevertPolicy::ByAccident { ask: true } && confirm::is_interactive();
-        if uses && !reverted.is_empty() && !confirm::ask("Apply anyway?")? {
+        if uses && (breaks_route || !reverted.is_empty()) && !confirm::ask("Apply anyway?")? {
             return Err(CliError::Refused("cancelled; the specification is unchanged".to_owned()));
         }
     }
     let applied = apply(client, &former, proposed, seen).await?;
-    done(arguments, applied, &format!("applied: {}", format_change_count(&found)))
+    let text = format!("applied: {}", format_change_count(&found));
+    match proposed.trial {
+        Some(request) => trial::follow(client, arguments, request, applied, &text).await,
+        None => done(arguments, applied, &text),
+    }
 }
 
 /// The revisions at which a specification was read.
@@ -113,6 +129,7 @@ struct ReadRevisions {
     state: Revision,
     /// The specification's own revision; `None` if the cluster is too old to check it.
     spec: Option<Revision>,
+    format: Format,
 }
 
 /// Returns the committed specification and the revisions at which it was read.
@@ -120,7 +137,7 @@ async fn committed_spec(client: &Client) -> Result<(ClusterSpec, ReadRevisions),
     let state = client.state().await?.state.unwrap_or_default();
     let spec = stored_spec(&state.spec_json)?;
     let own = (state.format >= Format::API.0).then_some(Revision(state.spec_revision));
-    Ok((spec, ReadRevisions { state: Revision(state.revision), spec: own }))
+    Ok((spec, ReadRevisions { state: Revision(state.revision), spec: own, format: Format(state.format) }))
 }
 
 /// Returns the earlier specifications that the cluster keeps and this version can parse. Errors are ignored,
@@ -209,7 +226,9 @@ async fn apply(
         CliError::Usage(problem.to_owned())
     };
     if let Some(revision) = seen.spec {
-        let applied = client.replace_spec(json, revision, proposed.force).await;
+        let applied = client
+            .replace_spec(json, revision, proposed.force, proposed.trial.map(|trial| trial.length))
+            .await;
         return applied.map_err(|error| if is_stale(&error) { overtaken() } else { error.into() });
     }
     let mut revision = seen.state;

@@ -1,14 +1,15 @@
 //! Arguments of `twinsite apply` and `twinsite spec`.
 
-use crate::commands::arguments::{ClientArguments, QueryArguments};
+use crate::commands::arguments::{ClientArguments, QueryArguments, duration};
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
+use twinsite_model::spec::HumanDuration;
 
 /// `apply`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   twinsite apply cluster.toml --dry-run
-  twinsite apply cluster.toml")]
+  twinsite apply cluster.toml --trial 1m")]
 pub struct ApplyArguments {
     /// Connection options
     #[command(flatten)]
@@ -19,12 +20,18 @@ pub struct ApplyArguments {
     /// Only show the changes, and whether the cluster would accept them
     #[arg(long)]
     pub dry_run: bool,
-    /// Apply without confirmation, even if the file reverts changes applied since it was written
+    /// Apply without confirmation, even if the file reverts other changes, or leaves a route without a working upstream
     #[arg(long, short)]
     pub yes: bool,
     /// Apply it even if no node could then serve a floating IP
     #[arg(long)]
     pub force: bool,
+    /// Let the cluster undo the change if it makes the service fail within this time, such as `1m`
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub trial: Option<HumanDuration>,
+    /// Do not wait for the end of the trial
+    #[arg(long, requires = "trial")]
+    pub no_wait: bool,
 }
 
 /// `spec`.

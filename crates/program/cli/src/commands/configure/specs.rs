@@ -59,22 +59,23 @@ async fn history(arguments: &QueryArguments) -> Result<Exit, CliError> {
         output::json(&json!({ "revision": specs.spec_revision, "earlier": earlier }))?;
         return Ok(exit);
     }
-    let mut table = output::table(&["REVISION", "REPLACED", "BY", "CHANGES"]);
-    let mut next = specs.spec_json.clone();
-    let mut rows = Vec::new();
-    for earlier in specs.earlier.iter().rev() {
-        let changed = diff::changes(&stored_spec(&earlier.spec_json)?, &stored_spec(&next)?);
-        let first = changed.first().map(|change| change.key.clone()).unwrap_or_default();
-        let more = changed.len().saturating_sub(1);
-        let what = if more == 0 { first } else { format!("{first} and {more} more") };
-        let replaced = format!("{} ago", ago(earlier.until_ms));
-        rows.push([earlier.revision.to_string(), replaced, earlier.replaced_by.clone(), what]);
-        next.clone_from(&earlier.spec_json);
-    }
-    for row in rows.into_iter().rev() {
+    let mut table = output::table(&["REVISION", "APPLIED", "BY", "CHANGES"]);
+    let earlier = specs.earlier.iter().map(|earlier| (earlier.revision, &earlier.spec_json));
+    let all = earlier.chain([(specs.spec_revision, &specs.spec_json)]);
+    // Each entry knows who replaced it, and so who applied the next one.
+    let predecessors = std::iter::once(None).chain(specs.earlier.iter().map(Some));
+    for ((revision, json), former) in all.zip(predecessors) {
+        let in_force = if revision == specs.spec_revision { " (in force)" } else { "" };
+        let mut row = vec![format!("{revision}{in_force}")];
+        if let Some(former) = former {
+            let changed = diff::changes(&stored_spec(&former.spec_json)?, &stored_spec(json)?);
+            let first = changed.first().map(|change| change.key.clone()).unwrap_or_default();
+            let more = changed.len().saturating_sub(1);
+            let what = if more == 0 { first } else { format!("{first} and {more} more") };
+            row.extend([format!("{} ago", ago(former.until_ms)), former.replaced_by.clone(), what]);
+        }
         table.add_row(row);
     }
-    table.add_row([specs.spec_revision.to_string(), "in force".to_owned(), String::new(), String::new()]);
     output::line(&table.to_string())?;
     Ok(exit)
 }
@@ -95,6 +96,7 @@ async fn rollback(arguments: &RollbackArguments) -> Result<Exit, CliError> {
         wanted: &stored_spec(&wanted.spec_json)?,
         undoes: RevertPolicy::OnPurpose,
         force: arguments.force,
+        trial: None,
     };
     propose_spec(&client, &arguments.client, &proposed, arguments.dry_run).await
 }

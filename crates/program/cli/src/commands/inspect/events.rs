@@ -1,4 +1,4 @@
-//! `events` and `watch`: past moves and live changes.
+//! `events` and `watch`: past moves and outages, and live changes.
 
 use super::quorum::read;
 use crate::commands::arguments::{QueryArguments, WatchArguments};
@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 use twinsite_api::convert::event_to_pb;
 use twinsite_api::describe::{NodeNames, describe_event};
 use twinsite_api::json::event_fields;
+use twinsite_api::view::outage_length;
 use twinsite_api::{WatchMessage, v1};
+use twinsite_diagnostics::one_line;
 use twinsite_drill::cluster_api::DrillEvent;
 use twinsite_model::{Event, Revision, WallTime};
 
@@ -88,7 +90,8 @@ fn event_json(names: &NodeNames, event: &Event) -> Value {
 /// `twinsite events`.
 pub(crate) async fn list(arguments: &QueryArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
-    let (operations, exit) = read(&client, async |client| client.operations().await).await?;
+    let (v1::ListOperationsResponse { operations, outages, .. }, exit) =
+        read(&client, async |client| client.history().await).await?;
     if arguments.client.json {
         output::json(&Value::Array(operations.iter().map(operation_json).collect()))?;
         return Ok(exit);
@@ -96,10 +99,40 @@ pub(crate) async fn list(arguments: &QueryArguments) -> Result<Exit, CliError> {
     if operations.is_empty() {
         output::line("no moves yet")?;
     }
-    for operation in &operations {
-        output::escaped(&operation_text(operation))?;
+    let began = |operation: &v1::Operation| operation.steps.first().map_or(0, |step| step.started_ms);
+    let moves = operations.iter().map(|operation| (began(operation), operation_text(operation)));
+    let mut entries: Vec<_> =
+        outages.iter().map(|outage| (outage.began_ms, outage_text(outage))).chain(moves).collect();
+    entries.sort_by_key(|(at, _)| *at);
+    for (_, text) in entries {
+        output::escaped(&text)?;
     }
     Ok(exit)
+}
+
+fn outage_text(outage: &v1::Outage) -> String {
+    let length = if outage.ended_ms == 0 {
+        "and still is".to_owned()
+    } else {
+        format!("for {}", outage_length(outage.length_ms(0), outage.at_least))
+    };
+    format!(
+        "{}  {} was DOWN {length}: {}",
+        format::time(outage.began_ms),
+        outage.floating_ip,
+        one_line(&outage.cause)
+    )
+}
+
+/// Formats an outage as JSON.
+pub(crate) fn outage_json(outage: &v1::Outage) -> Value {
+    json!({
+        "floating_ip": outage.floating_ip,
+        "began_ms": outage.began_ms,
+        "ended_ms": (outage.ended_ms > 0).then_some(outage.ended_ms),
+        "at_least": outage.at_least,
+        "cause": outage.cause,
+    })
 }
 
 /// Formats a move with its reason and the duration of each step.
@@ -116,10 +149,14 @@ pub(crate) fn operation_text(operation: &v1::Operation) -> String {
         format::reason(operation.reason()),
         format::outcome(operation.outcome()),
     );
-    if let Some(outage) = operation.outage_ms {
-        text.push_str(&format!("\n    outage   {outage} ms"));
+    if operation.outage_ms == Some(0) {
+        text.push_str("\n    outage   none");
+    } else if let Some(outage) = operation.outage_ms {
+        let bound = if operation.outage_at_least { "at least " } else { "" };
+        text.push_str(&format!("\n    outage   {bound}{outage} ms"));
         if operation.detection_ms > 0 {
-            text.push_str(&format!(", of which {} ms until the fault was certain", operation.detection_ms));
+            let detection = operation.detection_ms.min(outage);
+            text.push_str(&format!(", of which {detection} ms until the fault was certain"));
         }
     }
     for line in &operation.evidence {
@@ -159,6 +196,7 @@ pub(crate) fn operation_json(operation: &v1::Operation) -> Value {
         "planned": operation.planned,
         "detection_ms": operation.detection_ms,
         "outage_ms": operation.outage_ms,
+        "outage_at_least": operation.outage_at_least,
         "evidence": operation.evidence,
         "from": operation.from.as_ref().map(|owner| owner.node_name.clone()),
         "to": operation.target_name,

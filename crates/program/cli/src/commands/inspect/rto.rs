@@ -11,10 +11,16 @@ use twinsite_api::v1;
 /// `twinsite rto`.
 pub(crate) async fn run(arguments: &QueryArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
-    let (rows, exit) = read(&client, async |client| client.failover_stats().await).await?;
+    let (v1::GetLedgerResponse { rows, availability, .. }, exit) =
+        read(&client, async |client| client.failover_stats().await).await?;
     if arguments.client.json {
         output::json(&Value::Array(rows.iter().map(row_json).collect()))?;
-    } else if rows.is_empty() {
+        return Ok(exit);
+    }
+    for address in &availability {
+        output::line(&format!("availability of {}: {}", address.floating_ip, address.text()))?;
+    }
+    if rows.is_empty() {
         output::line("no address has moved from one owner to another yet; `twinsite drill` rehearses it")?;
     } else {
         output::line(&text(&rows))?;
@@ -63,20 +69,22 @@ fn text(rows: &[v1::LedgerRow]) -> String {
         for (phase, spread) in steps.chain(sums) {
             let Some(spread) = spread else { continue };
             let ms = |ms: u64| format!("{ms} ms");
+            // A percentile of few moves only repeats the longest one.
+            let percentile = |least, value| if spread.count < least { "-".to_owned() } else { ms(value) };
             table.add_row([
                 way.to_owned(),
                 phase.to_owned(),
                 spread.count.to_string(),
                 ms(spread.median_ms),
-                ms(spread.p90_ms),
-                ms(spread.p99_ms),
-                ms(spread.max_ms),
+                percentile(10, spread.p90_ms),
+                percentile(100, spread.p99_ms),
+                percentile(2, spread.max_ms),
             ]);
         }
     }
     format!(
         "{table}\n\n\
-         handover: from the fence until the new owner holds the address; outage: that and the detection;\n\
+         handover: from the fence until the new owner holds the address; outage: the time without service;\n\
          whole: from the decision to the external verification.\n\
          planned: the owner released the address; released: its process had ended; silent: its lease expired first; attested: by an operator."
     )
@@ -99,7 +107,7 @@ mod tests {
         };
         let text = text(std::slice::from_ref(&row));
         let lines: Vec<Vec<_>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
-        assert_eq!(lines[1][..4], ["released", "fence", "3", "5"]);
+        assert_eq!(lines[1], ["released", "fence", "3", "5", "ms", "-", "-", "5", "ms"]);
         assert_eq!(lines[2][..5], ["released", "=", "handover", "3", "9"]);
         let json = row_json(&row);
         assert_eq!((&json["way"], &json["steps"][0]["step"]), (&json!("released"), &json!("fence")));

@@ -1,5 +1,6 @@
 //! `status`: prints the cluster's state, most important facts first. It also works without a quorum.
 
+use super::problem_text;
 use super::quorum::{NodeSurvey, ask};
 use super::upstream_text::{announcement, upstream_json, upstreams_text};
 use crate::commands::administer::certificates::expiry_warnings;
@@ -45,7 +46,7 @@ pub(crate) async fn run(arguments: &StatusArguments) -> Result<Exit, CliError> {
 
 async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliError> {
     let (mut views, notice) = fetch_views(client, arguments.local).await?;
-    let (mut certificates, mut hosts) = (Vec::new(), Vec::new());
+    let (mut certificates, mut hosts, mut bootstrap) = (Vec::new(), Vec::new(), None);
     if notice.is_none()
         && let Some(view) = views.iter_mut().max_by_key(|view| (view.leads(), view.recency()))
         && view.response.has_quorum
@@ -54,7 +55,9 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
         let (warnings, checks) =
             tokio::join!(expiry_warnings(client, arguments.client.client.as_deref()), checks);
         // An older node lacks the call.
-        (certificates, hosts) = (warnings, checks.unwrap_or_default().differences);
+        let checks = checks.unwrap_or_default();
+        bootstrap = checks.bootstrap_warning();
+        (certificates, hosts) = (warnings, checks.differences);
         for ip in view.response.state.iter().flat_map(|state| &state.floating_ips) {
             // The explanation is optional, so it is omitted during a leader change.
             view.explanations.extend(client.explain(Some(&ip.name)).await.ok());
@@ -62,7 +65,7 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
     }
     let screen = StatusScreen::of(&views, notice)
         .ok_or_else(|| CliError::Unreachable("no node has sent its state; try again".to_owned()))?;
-    let screen = StatusScreen { certificates, hosts, ..screen };
+    let screen = StatusScreen { certificates, hosts, bootstrap, ..screen };
     if arguments.client.json {
         output::json(&screen.json())?;
     } else {
@@ -95,6 +98,8 @@ struct StatusScreen<'a> {
     certificates: Vec<String>,
     /// Differences between the hosts.
     hosts: Vec<String>,
+    /// The warning about hosts that may still found a cluster.
+    bootstrap: Option<String>,
 }
 
 impl<'a> StatusScreen<'a> {
@@ -107,6 +112,7 @@ impl<'a> StatusScreen<'a> {
             notice,
             certificates: Vec::new(),
             hosts: Vec::new(),
+            bootstrap: None,
         })
     }
 
@@ -122,6 +128,9 @@ impl<'a> StatusScreen<'a> {
                 "severity": alarm.severity().name(),
                 "title": alarm.title,
             })).collect::<Vec<_>>(),
+            "problems": self.health.problems.iter().map(problem_text::problem_json).collect::<Vec<_>>(),
+            "outages": self.state.outages.iter().map(super::events::outage_json).collect::<Vec<_>>(),
+            "trial": self.state.trial.as_ref().map(problem_text::trial_json),
             "revision": self.view.newest.revision,
             "generation": self.state.generation,
             "leader": (!self.health.leader_name.is_empty()).then_some(&self.health.leader_name),
@@ -150,6 +159,7 @@ impl<'a> StatusScreen<'a> {
             "name": ip.name,
             "address": ip.address,
             "ports": ip.ports,
+            "availability": ip.availability.as_ref().map(problem_text::availability_json),
             "owner": ip.owner.as_ref().map(|owner| json!({
                 "node": owner.node_name,
                 "site": owner.site,
@@ -221,7 +231,7 @@ impl<'a> StatusScreen<'a> {
     }
 
     fn text(&self) -> String {
-        let mut text = String::new();
+        let mut text = problem_text::summary(self.health);
         text.extend(self.notice.iter().map(|notice| format!("{notice}\n")));
         let leader = if self.health.leader_name.is_empty() || !self.view.newest.has_quorum {
             "nobody"
@@ -238,14 +248,7 @@ impl<'a> StatusScreen<'a> {
             "cluster {}, revision {}; {leader} leads{tolerates}\n",
             self.state.cluster, self.view.newest.revision
         ));
-        if let Some(headline) = &self.health.headline {
-            let severity = headline.severity().name().to_uppercase();
-            text.push_str(&format!("{severity}: {}\n", twinsite_diagnostics::one_line(&headline.text)));
-        }
-        for alarm in &self.health.alarms {
-            text.push_str(&format!("  ALARM      {}\n", twinsite_diagnostics::one_line(&alarm.title)));
-        }
-        for line in &self.hosts {
+        for line in self.hosts.iter().chain(&self.bootstrap) {
             text.push_str(&format!("  HOST       {}\n", twinsite_diagnostics::one_line(line)));
         }
         for line in &self.certificates {
@@ -276,6 +279,15 @@ impl<'a> StatusScreen<'a> {
                 twinsite_diagnostics::one_line(&pause.reason)
             ));
         }
+        if let Some(trial) =
+            self.state.trial.as_ref().filter(|trial| trial.outcome() == v1::TrialOutcome::Unspecified)
+        {
+            text.push_str(&format!(
+                "\nTRIAL of the change by {} until {}\n",
+                trial.by,
+                format::time(trial.until_ms)
+            ));
+        }
         if let Some(drill) = live_text::status_line(self.state) {
             text.push_str(&format!("\n{drill}\n"));
         }
@@ -302,6 +314,13 @@ impl<'a> StatusScreen<'a> {
             },
         );
         let mut text = format!("{} {}\n  agreed     {owner}\n", ip.name, ip.address);
+        if let Some(outage) = self.view.running_outage(&ip.name) {
+            text.push_str(&format!(
+                "  DOWN       since {} ({})\n",
+                format::time(outage.began_ms),
+                format::ago(outage.began_ms)
+            ));
+        }
         let list = |items: Vec<String>, none: &str| {
             if items.is_empty() { none.to_owned() } else { items.join(", ") }
         };
@@ -327,7 +346,8 @@ impl<'a> StatusScreen<'a> {
         }
         text.push_str(&provider_text(&truth.provider));
         for unable in &truth.unable {
-            text.push_str(&format!("  UNABLE     {} could not serve it: {}\n", unable.node_name, unable.why));
+            let line = format!("{} could not serve it: {}", unable.node_name, unable.why);
+            text.push_str(&format!("  UNABLE     {}\n", self.view.without_known_reason(&line)));
         }
         if let Some(pending) = self.view.pending(&ip.name) {
             text.push_str(&format!("  PENDING    {pending}\n"));
@@ -368,7 +388,7 @@ impl<'a> StatusScreen<'a> {
                 let (to, site) = (&forecast.target_name, self.site_suffix(forecast.target));
                 format!("  failover   possible now, to {to}{site}: {}\n", forecast.outages())
             } else {
-                format!("  FAILOVER   NOT POSSIBLE NOW: {}\n", forecast.why_not.join("; "))
+                format!("  FAILOVER   NOT POSSIBLE NOW: {}\n", self.view.why_no_failover(forecast))
             });
         }
         text

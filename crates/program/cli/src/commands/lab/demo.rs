@@ -9,6 +9,7 @@ use crate::runtime::block_on;
 use crate::signals::Interrupts;
 use crate::{output, scenarios};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use twinsite_console::ConsoleServer;
 use twinsite_drill::client::DrillApi;
 use twinsite_drill::scenario::Scenario;
@@ -17,6 +18,9 @@ use twinsite_lab::engine;
 use twinsite_lab::lab::LabNetwork;
 use twinsite_lab::process::{Cluster, ClusterOptions, Launcher};
 use twinsite_model::Profile;
+
+/// Interval at which ended processes are looked for. It leaves time to watch a failover.
+const RESTART_INTERVAL: Duration = Duration::from_secs(5);
 
 /// `twinsite demo`.
 pub(crate) fn run(arguments: &DemoArguments) -> Result<Exit, CliError> {
@@ -62,11 +66,18 @@ async fn run_cluster(
         let ground = if lab.is_some() { NetworkMode::Lab } else { NetworkMode::Loopback };
         engine::suits(scenario, ground, &store)?;
     }
+    let mut wanted = arguments.profile.map(Profile::from);
+    if wanted.is_none() && scenario.is_none() && is_machine_busy() {
+        anstream::eprintln!(
+            "this machine is busy, so the demo uses the slower timings `wan`; `--profile lan` prevents that"
+        );
+        wanted = Some(Profile::Wan);
+    }
     let options = ClusterOptions {
         store,
         launcher,
         directory: arguments.directory.clone(),
-        profile: local_cluster::profile(arguments.profile.map(Profile::from), scenario.as_ref()),
+        profile: local_cluster::profile(wanted, scenario.as_ref()),
         shape: shape(arguments, scenario.as_ref()),
         lab,
     };
@@ -97,7 +108,7 @@ async fn run_or_follow(
 ) -> Result<Exit, CliError> {
     let LocalCluster { cluster, api, .. } = local;
     let Some(scenario) = scenario else {
-        return follow(api, progress, welcome).await;
+        return follow(cluster, api, progress, welcome).await;
     };
     let options = engine::DrillOptions { runs: arguments.runs, ..engine::DrillOptions::default() };
     let mut on_progress = |at: engine::DrillProgress| {
@@ -114,16 +125,48 @@ async fn run_or_follow(
     Ok(report.verdict.into())
 }
 
-/// Prints suggested commands, then every change.
-async fn follow(api: &DrillApi, progress: &ProgressLine, welcome: &str) -> Result<Exit, CliError> {
+/// Prints suggested commands, then every change. Restarts the processes that end, as a service manager would.
+async fn follow(
+    cluster: &mut Cluster,
+    api: &DrillApi,
+    progress: &ProgressLine,
+    welcome: &str,
+) -> Result<Exit, CliError> {
     let mut changes = local_cluster::watch(api).await?;
     let names = api.names().await;
     progress.end();
     output::line(welcome)?;
-    while let Some(change) = changes.recv().await {
-        output::line(&crate::commands::inspect::events::line(&names, &change))?;
+    let mut restarts = tokio::time::interval(RESTART_INTERVAL);
+    loop {
+        tokio::select! {
+            change = changes.recv() => {
+                let lost = || CliError::Unreachable("lost the connection to the cluster's API".to_owned());
+                output::line(&crate::commands::inspect::events::line(&names, &change.ok_or_else(lost)?))?;
+            }
+            _ = restarts.tick() => {
+                for process in cluster.tend()? {
+                    output::line(&format!("the demo has restarted {process}"))?;
+                }
+            }
+        }
     }
-    Err(CliError::Unreachable("lost the connection to the cluster's API".to_owned()))
+}
+
+/// Whether a thread that never sleeps gets less than a quarter of a processor. Nodes would then lose their leases
+/// with the timings `lan`.
+fn is_machine_busy() -> bool {
+    const SAMPLE: Duration = Duration::from_millis(200);
+    const GAP_MIN: Duration = Duration::from_millis(1);
+    let began = Instant::now();
+    let (mut last, mut waited) = (began, Duration::ZERO);
+    while last - began < SAMPLE {
+        let now = Instant::now();
+        if now - last >= GAP_MIN {
+            waited += now - last;
+        }
+        last = now;
+    }
+    waited * 4 > (last - began) * 3
 }
 
 /// Returns the welcome text. `as_client` is the prefix that runs a command where the cluster is reachable.
@@ -139,7 +182,7 @@ fn introduction(cluster: &Cluster, as_client: &str, console: &str) -> String {
          \x20 twinsite switchover --plan\n\
          \x20 twinsite switchover --to {elsewhere}\n\
          \x20 twinsite explain\n\
-         or kill a process: the processes' folders and logs are in {directory}\n\n\
+         or kill a process, which the demo then restarts: the processes' folders and logs are in {directory}\n\n\
          (`twinsite` is {program}.) Events appear below; Ctrl-C ends everything.\n",
         cluster = local_cluster::describe(layout),
         floating = layout.floating,

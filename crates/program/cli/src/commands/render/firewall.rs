@@ -77,13 +77,28 @@ fn set(name: &str, kind: &str, elements: &[&IpAddr]) -> String {
 
 fn of_node(known: &RenderInput, node: &NodeSpec) -> Vec<RestrictedPort> {
     let peer = RestrictedPort { port: node.peer.port(), why: "Consensus and reports.", monitors_too: false };
-    let metrics = known.node.as_ref().filter(|config| config.node == node.name);
+    let metrics = known.local_node.as_ref().filter(|config| config.node == node.name);
     let metrics = metrics.and_then(|config| config.metrics.as_ref()).map(|metrics| RestrictedPort {
         port: metrics.listen.port(),
         why: "Metrics.",
         monitors_too: true,
     });
-    std::iter::once(peer).chain(metrics).collect()
+    let redis = known.spec.redis_server(node.id).map(|redis| RestrictedPort {
+        port: redis.address.port(),
+        why: "Redis.",
+        monitors_too: false,
+    });
+    let is_here = |upstream: &&UpstreamSpec| {
+        upstream.address.parse().is_ok_and(|address: SocketAddr| address.ip() == node.peer.ip())
+    };
+    let upstreams = known.spec.upstreams.iter().filter(is_here).flat_map(of_upstream);
+    // Clients may use the same port number at a floating IP.
+    let is_public = |port| known.spec.floating_ips.iter().any(|ip| ip.ports.contains(&port));
+    std::iter::once(peer)
+        .chain(metrics)
+        .chain(redis)
+        .chain(upstreams.filter(|it| !is_public(it.port)))
+        .collect()
 }
 
 fn open_at_node(known: &RenderInput, node: &NodeSpec) -> Result<Vec<String>, CliError> {
@@ -111,7 +126,7 @@ fn open_at_node(known: &RenderInput, node: &NodeSpec) -> Result<Vec<String>, Cli
 
 fn of_upstream(upstream: &UpstreamSpec) -> Vec<RestrictedPort> {
     let port = upstream.address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
-    let why = "The meeting server trusts the client details in forwarded headers from any sender.";
+    let why = "An upstream trusts the client details in forwarded headers from any sender.";
     port.map(|port| RestrictedPort { port, why, monitors_too: false }).into_iter().collect()
 }
 

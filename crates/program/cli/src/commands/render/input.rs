@@ -22,6 +22,8 @@ pub(super) struct RenderInput {
     /// Configuration of a node that delivers announcements to instances, if a file was given.
     pub(super) node: Option<NodeConfig>,
     pub(super) config_file: Option<PathBuf>,
+    /// Configuration of the node on this host, also if no file was given.
+    pub(super) local_node: Option<NodeConfig>,
 }
 
 /// The host of a node or of a meeting instance.
@@ -43,14 +45,15 @@ impl RenderInput {
             cluster_file.is_absolute().then(|| read_node(&cluster_file.with_file_name("node.toml")).ok())?
         };
         let host = source.cluster.is_none().then(|| node.clone().or_else(of_host)).flatten();
-        let spec = match host.and_then(|host| KnownSpec::current(&host)) {
+        let spec = match host.as_ref().and_then(|host| KnownSpec::current(host)) {
             Some(known) => known.spec,
             None => read_cluster(&cluster_file)?,
         };
         let config_file = source.config.as_deref().map(std::path::absolute).transpose();
         let config_file =
             config_file.map_err(|source| CliError::System { what: "find the current folder", source })?;
-        Ok(Self { cluster_file, spec, node, config_file })
+        let local_node = node.clone().or(host);
+        Ok(Self { cluster_file, spec, node, config_file, local_node })
     }
 
     pub(super) fn upstream(&self, name: &str) -> Result<&UpstreamSpec, CliError> {

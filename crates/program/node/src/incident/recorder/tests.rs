@@ -176,7 +176,7 @@ fn moves_that_ended_long_ago_are_not_reported() {
             watched.incident_recorder.observe(at(by_its_clock), seen)
         };
         watched.state.wall = at(0);
-        assert!(see(ahead, &watched.state, Event::SpecApplied).is_none());
+        assert!(see(ahead, &watched.state, Event::TicketKeyRotated).is_none());
         watched.state.wall = at(60);
         watched.state.history.push_back(Arc::new(operation(OperationKind::Failover, Outcome::Verified)));
         let ended = Event::OperationEnded { ip: ip(), operation: ID, outcome: Outcome::Verified };

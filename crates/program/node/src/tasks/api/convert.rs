@@ -9,7 +9,7 @@ use twinsite_controller::{
 use twinsite_model::{NodeId, Refusal, State};
 
 /// Converts an explanation.
-pub(crate) fn explanation(state: &State, explained: &Explanation) -> v1::Explanation {
+pub fn explanation(state: &State, explained: &Explanation) -> v1::Explanation {
     v1::Explanation {
         floating_ip: explained.ip.to_string(),
         by_leader: explained.by_leader,
@@ -195,7 +195,7 @@ pub(crate) fn plan(state: &State, plan: &Plan) -> v1::Plan {
             })
             .collect(),
         rules: plan.rules.iter().map(rule).collect(),
-        refusal: plan.refusal.as_ref().map(ToString::to_string).unwrap_or_default(),
+        refusal: plan.refusal.as_ref().map(|refusal| refusal.with_names(state)).unwrap_or_default(),
         predicted_outage_ms: millis(plan.predicted_outage.about),
         predicted_from_moves: plan.predicted_outage.moves,
         rooms: plan.rooms,
@@ -214,8 +214,8 @@ pub(crate) fn millis(duration: Duration) -> u64 {
 }
 
 /// Returns the API error for a refusal.
-pub(crate) fn refusal(refusal: &OperatorRefusal) -> ApiError {
-    let error = ApiError::new(reason(refusal), refusal.to_string());
+pub(crate) fn refusal(state: &State, refusal: &OperatorRefusal) -> ApiError {
+    let error = ApiError::new(reason(refusal), refusal.with_names(state));
     match refusal {
         OperatorRefusal::Refused(
             Refusal::RevisionMismatch { actual, .. } | Refusal::ObjectChanged { actual, .. },

@@ -1,13 +1,18 @@
 //! The headline of the cluster as this node knows it, for the API, the metrics and the notifications.
 
-use crate::tasks::monitor::alarm_text::describe_alarm;
 use crate::tasks::shared::NodeShared;
 use std::sync::Arc;
+use std::time::Duration;
+use twinsite_api::convert::headline_to_pb;
 use twinsite_api::v1;
 use twinsite_cluster_tasks::{ControllerHandle, NodeRuntime, timing};
 use twinsite_consensus::TokioRuntime;
-use twinsite_controller::{Controller, Headline, Severity, Summary};
+use twinsite_controller::wording::{QuorumLoss, QuorumLossText};
+use twinsite_controller::{Controller, Summary};
 use twinsite_model::State;
+
+/// Longest time until a probe shows that an address has fallen silent.
+const PROBE_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// Returns the controller's summary; `None` unless this node leads.
 pub(crate) async fn summary(controller_task: &ControllerHandle, state: Arc<State>) -> Option<Summary> {
@@ -25,39 +30,30 @@ pub(crate) async fn of_leader(shared: &NodeShared) -> Option<v1::Headline> {
     let state = shared.node.raft.state();
     let summary = summary(&shared.node.controller_task, Arc::clone(&state)).await?;
     let has_quorum = shared.node.quorum.is_known::<TokioRuntime>(&timing(&shared.node.raft));
-    Some(headline(&state, has_quorum, Some(&summary)))
+    Some(if has_quorum { headline_to_pb(&state, &summary) } else { critical(&quorum_loss(shared, &state)) })
 }
 
-/// Words the headline.
-pub(crate) fn headline(state: &State, has_quorum: bool, summary: Option<&Summary>) -> v1::Headline {
-    let (severity, text) = match summary {
-        _ if !has_quorum => (Severity::Critical, "No quorum: the cluster cannot fail over".to_owned()),
-        Some(Summary { headline, .. }) => (headline.severity(), text(state, headline)),
-        None => (Severity::Unknown, "Only the leader knows whether clients are served".to_owned()),
-    };
-    let severity = match severity {
-        Severity::Good => v1::Severity::Good,
-        Severity::Unknown => v1::Severity::Unknown,
-        Severity::Warning => v1::Severity::Warning,
-        Severity::Critical => v1::Severity::Critical,
-    };
-    v1::Headline { severity: severity.into(), text }
+pub(super) fn critical(loss: &QuorumLossText) -> v1::Headline {
+    v1::Headline { severity: v1::Severity::Critical.into(), text: loss.headline.clone() }
 }
 
-fn text(state: &State, headline: &Headline) -> String {
-    match headline {
-        Headline::NotServed(ip) => format!("{ip} is not served"),
-        Headline::NoCertificate => {
-            "HTTPS is not served: there is no certificate; see `twinsite certificate list`".to_owned()
-        }
-        Headline::Moving(ip, to) => format!("{ip} is moving to {}", state.node_name(*to)),
-        Headline::Alarm(alarm) => describe_alarm(alarm, &|node| state.node_name(node)).0,
-        Headline::Lossy(ip) => format!("{ip} is served only in part: many probes fail"),
-        Headline::Unconfirmed => "No external probe confirms the service now".to_owned(),
-        Headline::NoFailover => "Served, but a failover is not possible now".to_owned(),
-        Headline::Problems(1) => "Served, with 1 problem".to_owned(),
-        Headline::Problems(count) => format!("Served, with {count} problems"),
-        Headline::Ready => "Served, and ready to fail over".to_owned(),
-        Headline::Healthy => "The cluster is healthy".to_owned(),
-    }
+/// Returns what follows from a lost quorum, by this node's own observations.
+pub(crate) fn quorum_loss(shared: &NodeShared, state: &State) -> QuorumLossText {
+    let (node, results) = (&shared.node, Arc::clone(&shared.outside.answers().borrow()));
+    let probes = state
+        .cluster()
+        .into_iter()
+        .flat_map(|cluster| results.iter().map(|(ip, it)| (ip.clone(), it.view(cluster))));
+    let voters = node.raft.status().borrow().voters().collect();
+    let loss = QuorumLoss {
+        me: node.me,
+        voters,
+        heard: node.reachable_nodes(),
+        probes: probes.collect(),
+        have_leases_ended: node
+            .quorum
+            .age::<TokioRuntime>()
+            .is_none_or(|age| age > timing(&node.raft).lease + PROBE_AGE_MAX),
+    };
+    loss.text(state)
 }

@@ -2,16 +2,17 @@
 
 use super::NodeBackend;
 use super::{headline, reported};
-use crate::tasks::monitor::alarm_text::{NodeNameLookup, consequence, describe_alarm};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
+use twinsite_api::convert::{headline_to_pb, problem_to_pb, problems_to_pb};
 use twinsite_api::{ApiBackend, service_names, v1};
 use twinsite_cluster_tasks::record_success;
 use twinsite_consensus::MemberRole;
-use twinsite_controller::{Alarm, Controller};
-use twinsite_model::NodeId;
+use twinsite_controller::wording::{NodeNameLookup, consequence, describe_alarm};
+use twinsite_controller::{Alarm, Controller, NodeReport, Summary};
+use twinsite_model::{NodeId, State};
 
 /// Interval at which the health service follows the quorum.
 const STATUS_INTERVAL: Duration = Duration::from_millis(100);
@@ -52,6 +53,13 @@ impl NodeBackend {
         };
         // Without a quorum, no leader can tell why the others refuse this node.
         let isolation = self.shared.readiness.get().err().filter(|why| !why.is_empty() && !self.quorum().0);
+        let mut health = reported_health(&state, &reports, summary.as_ref(), &alarms);
+        if !self.quorum().0 {
+            let loss = headline::quorum_loss(&self.shared, &state);
+            health.headline = Some(headline::critical(&loss));
+            // A node that has joined no cluster knows no voters.
+            health.problems = Vec::from_iter((!voters.is_empty()).then(|| problem_to_pb(loss.problem, true)));
+        }
         v1::ClusterHealth {
             node: self.shared.node.me.0,
             node_name: self.shared.name.to_string(),
@@ -61,15 +69,33 @@ impl NodeBackend {
             term: status.term,
             members: members.collect(),
             tolerated_failures: tolerated,
-            truths: reported::truths(&state, &reports, summary.as_ref()),
-            headline: Some(headline::headline(&state, self.quorum().0, summary.as_ref())),
-            redis_problems: reported::redis_problems(&state, &reports),
-            redis: reported::redis_servers(&state, &reports),
             hears: peers.iter().map(|node| node.0).collect(),
             links: peers.iter().filter_map(link).collect(),
             diagnosis: self.shared.node.faults.all().into_values().chain(isolation).collect(),
-            alarms: alarms.iter().map(|alarm| alarm_to_pb(alarm, &name)).collect(),
+            ..health
         }
+    }
+}
+
+/// Returns the parts of the health that follow from the controller's findings. Only the leader has any.
+pub fn reported_health(
+    state: &State,
+    reports: &[NodeReport],
+    summary: Option<&Summary>,
+    alarms: &[Alarm],
+) -> v1::ClusterHealth {
+    let unknown = || v1::Headline {
+        severity: v1::Severity::Unknown.into(),
+        text: "Only the leader knows whether clients are served".to_owned(),
+    };
+    v1::ClusterHealth {
+        headline: Some(summary.map_or_else(unknown, |summary| headline_to_pb(state, summary))),
+        problems: summary.map(|summary| problems_to_pb(state, summary, alarms)).unwrap_or_default(),
+        alarms: alarms.iter().map(|alarm| alarm_to_pb(alarm, &|node| state.node_name(node))).collect(),
+        truths: reported::truths(state, reports, summary),
+        redis_problems: reported::redis_problems(state, reports),
+        redis: reported::redis_servers(state, reports),
+        ..v1::ClusterHealth::default()
     }
 }
 

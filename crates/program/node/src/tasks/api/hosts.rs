@@ -4,6 +4,7 @@ use super::NodeBackend;
 use crate::tasks::address::preflight::{eligible_ips, taken_ports};
 use crate::tasks::monitor::notifications::{local_targets, test_message};
 use crate::tasks::shared::NodeShared;
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,7 +15,7 @@ use twinsite_api::{Client, v1};
 use twinsite_floating_ip::{HostListener, HostListeners, obstacle};
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{ClusterSpec, NodeId};
-use twinsite_node_config::config::NodeConfig;
+use twinsite_node_config::config::{NodeConfig, read_node};
 use twinsite_notify::{NotificationTarget, send_heartbeat};
 use twinsite_proxy::{CertificateFinding, check_certificates};
 
@@ -78,11 +79,19 @@ impl NodeBackend {
         // A hung file system keeps at most one thread.
         let turn = Arc::clone(&self.host_check).lock_owned().await;
         let (shared, config, known) = (Arc::clone(&self.shared), Arc::clone(&self.config), Arc::clone(&spec));
+        let checked = wanted.clone();
         let inspected = tokio::task::spawn_blocking(move || {
             let _turn = turn;
-            inspect(&shared, &config, &known, wanted.as_deref())
+            inspect(&shared, &config, &known, checked.as_deref())
         });
+        let probed = match &wanted {
+            Some(wanted) => {
+                super::new_addresses::probe(&self.shared, &self.config.dial, &spec, wanted).boxed().await
+            }
+            None => Default::default(),
+        };
         let mut check = inspected.await.map_err(|error| error.to_string())?;
+        (check.upstream_probes, check.peer_probes) = probed;
         if notifies {
             check.deliveries = self.send_tests(&spec).await;
         }
@@ -133,6 +142,7 @@ fn inspect(
             .collect(),
         faults: unable.chain(shared.node.faults.all().into_values()).collect(),
         obstacles: later.into_iter().collect(),
+        bootstrap: config.bootstrap && read_node(&config.file).map_or(true, |now| now.bootstrap),
         ..v1::HostCheck::default()
     }
 }

@@ -3,12 +3,11 @@
 use crate::tasks::shared::NodeShared;
 use std::collections::BTreeSet;
 use twinsite_api::{ApiError, ErrorReason};
-use twinsite_consensus::RaftStatus;
 use twinsite_model::NodeId;
 
 /// Voters, as one node sees them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Voters {
+pub(crate) struct Voters {
     all: BTreeSet<NodeId>,
     /// Nodes that answer, this one included.
     pub heard: BTreeSet<NodeId>,
@@ -16,14 +15,13 @@ pub(super) struct Voters {
 
 impl Voters {
     /// Combines the membership that this node knows with the peers that it reaches.
-    pub(super) fn new(me: NodeId, status: &RaftStatus, heard: &BTreeSet<NodeId>) -> Self {
-        let mut heard = heard.clone();
-        heard.insert(me);
-        Self { all: status.voters().collect(), heard }
+    pub(crate) fn of(shared: &NodeShared) -> Self {
+        let all = shared.node.raft.status().borrow().voters().collect();
+        Self { all, heard: shared.node.reachable_nodes() }
     }
 
     /// Whether the reachable voters form a quorum. If not, there is no leader that this node could follow.
-    pub(super) fn are_quorum(&self) -> bool {
+    pub(crate) fn are_quorum(&self) -> bool {
         !self.all.is_empty() && self.all.intersection(&self.heard).count() >= self.needed()
     }
 

@@ -40,7 +40,7 @@ impl DrillCoordinator {
         let forbidden = self.controller_task.inspect(look).await;
         match forbidden.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))? {
             None => Ok(()),
-            Some(refusal) => Err(refused(&refusal)),
+            Some(refusal) => Err(refused(&self.raft.state(), &refusal)),
         }
     }
 
@@ -85,9 +85,9 @@ impl DrillCoordinator {
         };
         let timeout = 2 * timing(&self.raft).lease + Duration::from_secs(1);
         match tokio::time::timeout(timeout, self.controller_task.operator(request)).await {
-            Err(_) => Err(refused(&OperatorRefusal::OutcomeUnknown)),
+            Err(_) => Err(refused(&self.raft.state(), &OperatorRefusal::OutcomeUnknown)),
             Ok(Err(busy)) => Err(ApiError::new(ErrorReason::Busy, busy.to_string())),
-            Ok(Ok(answer)) => answer.map_err(|refusal| refused(&refusal)),
+            Ok(Ok(answer)) => answer.map_err(|refusal| refused(&self.raft.state(), &refusal)),
         }
     }
 }

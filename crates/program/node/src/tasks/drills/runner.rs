@@ -234,7 +234,7 @@ impl DrillRunner {
 
 /// Rejects a request whose id has already started a drill, on whichever node.
 pub(crate) fn reject_repetition(state: &State, id: &RequestId) -> Result<(), ApiError> {
-    let earlier = state.earlier_call(id).map_err(|reused| refusal(&reused.into()))?;
+    let earlier = state.earlier_call(id).map_err(|reused| refusal(state, &reused.into()))?;
     // A drill's id is the revision at which it began.
     let Some(drill) = earlier.map(|revision| DrillId(revision.0)) else { return Ok(()) };
     let is_running = state.drill.as_ref().is_some_and(|running| running.id == drill);

@@ -4,24 +4,27 @@ mod alarm_tracker;
 mod begun_moves;
 mod host_loss;
 pub mod notification_text;
+pub mod problem_messages;
+mod quorum_alarm;
 mod voter_targets;
 
 pub use alarm_tracker::SharedAlarmTracker;
 
 use crate::tasks::Raft;
 use crate::tasks::api::headline;
+use crate::tasks::api::voters::Voters;
 use crate::tasks::shared::{Context, NodeShared};
 use crate::tasks::task_set::TaskSet;
 use begun_moves::BegunMoves;
 use futures_util::future::join4;
-use host_loss::HeldMoves;
+use host_loss::{HeldMoves, Hosts};
 use notification_text::Notification;
+use quorum_alarm::{QuorumAlarm, QuorumMessage};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{MissedTickBehavior, interval, sleep};
-use twinsite_api::v1::Headline;
 use twinsite_cluster_tasks::{NodeRuntime, QuorumWatch, record_success, timing};
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::{Alarm, Controller, Notice};
@@ -85,11 +88,15 @@ impl Notifier {
         // Alarms since the last comparison, which may already have cleared.
         let mut raised = Vec::new();
         let (mut moves, mut held) = (BegunMoves::default(), HeldMoves::default());
+        let mut quorum_alarm = QuorumAlarm::new(TokioRuntime::boot_now());
         loop {
             record_success();
             tokio::select! {
                 biased;
-                _ = ticks.tick() => self.compare_alarms(std::mem::take(&mut raised), &mut held).await,
+                _ = ticks.tick() => {
+                    self.compare_alarms(std::mem::take(&mut raised), &mut held).await;
+                    self.report_quorum(&mut quorum_alarm);
+                }
                 notice = notices.recv() => match notice {
                     Ok(Notice::AlarmRaised(alarm)) => raised.push(alarm),
                     Ok(Notice::AlarmCleared(_)) => {}
@@ -117,30 +124,64 @@ impl Notifier {
         if self.dispatcher.is_idle() {
             return;
         }
-        let (Context { raft, controller_task, quorum, .. }, alarm_tracker) =
+        let (Context { raft, controller_task, .. }, alarm_tracker) =
             (&*self.shared.node, &self.shared.alarm_tracker);
         let read = |controller: &Controller| (controller.term(), controller.alarms());
         let Ok((term, active)) = controller_task.inspect(read).await else { return };
-        let headline = headline::of_leader(&self.shared).await;
         let (state, timing, now) = (raft.state(), timing(raft), TokioRuntime::boot_now());
+        let summary = headline::summary(controller_task, Arc::clone(&state)).await;
+        let headline = summary.as_ref().map(|summary| summary.headline_text(&state));
         alarms.extend(active);
-        let has_quorum = quorum.is_known::<TokioRuntime>(&timing);
         let mut tracker = alarm_tracker.lock();
         if tracker.set_term(term, now) {
             self.dispatcher.withdraw_alarms();
         }
-        let is_announced = tracker.has_raised(notification_text::HOSTS_MISSING);
-        let (active, moves) =
-            held.combine(&alarms, &state, &self.shared.node.reachable_nodes(), is_announced, now);
-        for message in moves.into_iter().filter_map(|it| self.message(&state, it, headline.as_ref())) {
+        // The findings of a leader without a quorum may be wrong, and a successor may know better.
+        if !self.has_quorum() {
+            return;
+        }
+        let mut active = problem_messages::of_alarms(&state, summary.as_ref(), &alarms);
+        let hosts = Hosts {
+            state: &state,
+            summary: summary.as_ref(),
+            heard: &self.shared.node.reachable_nodes(),
+            is_announced: tracker.has_raised(notification_text::HOSTS_MISSING),
+        };
+        let moves = held.release(&mut active, &hosts, now);
+        for message in moves.into_iter().filter_map(|it| self.message(&state, it, headline.as_deref())) {
             self.dispatcher.send(&message);
         }
-        for (subject, notification) in tracker.compare(&active, has_quorum, timing.lease, now) {
-            if let Some(message) = self.message(&state, notification, headline.as_ref()) {
+        for (subject, notification) in tracker.compare(&active, timing.lease, now) {
+            if let Some(message) = self.message(&state, notification, headline.as_deref()) {
                 self.dispatcher.send_alarm(&subject, &message);
             }
         }
         tracker.confirm_deliveries(|subject| self.dispatcher.is_waiting(subject));
+    }
+
+    fn has_quorum(&self) -> bool {
+        self.shared.node.quorum.is_known::<TokioRuntime>(&timing(&self.shared.node.raft))
+            && Voters::of(&self.shared).are_quorum()
+    }
+
+    /// Sends the message about a lost quorum, or about its return.
+    fn report_quorum(&self, alarm: &mut QuorumAlarm) {
+        let (node, state) = (&self.shared.node, self.shared.node.raft.state());
+        let is_lost = !node.quorum.is_known::<TokioRuntime>(&timing(&node.raft));
+        if !node.raft.status().borrow().voters().any(|voter| voter == node.me) {
+            return;
+        }
+        let loss = is_lost.then(|| headline::quorum_loss(&self.shared, &state));
+        let had_quorum = node.quorum.age::<TokioRuntime>().is_some();
+        match alarm.next(loss.as_ref(), had_quorum, TokioRuntime::boot_now()) {
+            Some(QuorumMessage::Send(it)) if let Some(message) = self.message(&state, it.clone(), None) => {
+                self.dispatcher.send_alarm(problem_messages::NO_QUORUM, &message);
+            }
+            Some(QuorumMessage::End(it)) if let Some(message) = self.message(&state, it.clone(), None) => {
+                self.dispatcher.end_alarm_if_delivered(problem_messages::NO_QUORUM, &message);
+            }
+            _ => {}
+        }
     }
 
     /// Exchanges the open alarms with the leader while this node follows. Never returns.
@@ -168,43 +209,46 @@ impl Notifier {
     async fn notice(&self, notice: &Notice) {
         let state = self.shared.node.raft.state();
         let notification = notification_text::of_notice(notice, &|node| state.node_name(node));
-        self.send(&state, notification).await;
+        self.send(&state, notification.filter(|_| self.has_quorum())).await;
     }
 
     async fn event(&self, event: &Event, state: &State, moves: &mut BegunMoves, held: &mut HeldMoves) {
-        let Event::OperationEnded { ip, operation, outcome } = event else { return };
-        moves.end(ip);
+        if let Event::OperationEnded { ip, .. } = event {
+            moves.end(ip);
+        }
         // Every node sees the same changes, so only the leader notifies.
-        if !self.shared.node.raft.status().borrow().is_leader {
+        if !self.shared.node.raft.status().borrow().is_leader || self.dispatcher.is_idle() {
             return;
         }
-        let Some(ended) = state.history.iter().rev().find(|known| known.id == *operation) else { return };
-        let notification = notification_text::ended(ip, ended, *outcome, &|node| state.node_name(node));
-        let former =
-            ended.from.as_ref().filter(|_| *outcome == Outcome::Verified && !self.dispatcher.is_idle());
-        match (former, notification) {
-            (Some(former), Some(notification)) => {
-                held.hold(former.node, notification, TokioRuntime::boot_now());
+        match event {
+            Event::TrialChanged(trial) => {
+                // The headline is still that of the undone change.
+                let message = notification_text::of_trial(trial).and_then(|it| self.message(state, it, None));
+                message.inspect(|message| self.dispatcher.send(message));
             }
-            (_, notification) => self.send(state, notification).await,
+            Event::OperationEnded { operation, outcome, .. } => {
+                let Some(ended) = state.history.iter().rev().find(|known| known.id == *operation) else {
+                    return;
+                };
+                match ended.from.as_ref().filter(|_| *outcome == Outcome::Verified) {
+                    Some(former) => held.hold(former.node, Arc::clone(ended), TokioRuntime::boot_now()),
+                    None => self.send(state, notification_text::ended(state, ended, *outcome)).await,
+                }
+            }
+            _ => {}
         }
     }
 
     async fn send(&self, state: &State, notification: Option<Notification>) {
         let Some(notification) = notification.filter(|_| !self.dispatcher.is_idle()) else { return };
         let headline = headline::of_leader(&self.shared).await;
-        if let Some(message) = self.message(state, notification, headline.as_ref()) {
+        if let Some(message) = self.message(state, notification, headline.as_ref().map(|it| &*it.text)) {
             self.dispatcher.send(&message);
         }
     }
 
-    fn message(
-        &self,
-        state: &State,
-        notification: Notification,
-        headline: Option<&Headline>,
-    ) -> Option<Message> {
-        let overall = headline.map(|headline| format!("\nOverall: {}.", headline.text));
+    fn message(&self, state: &State, notification: Notification, headline: Option<&str>) -> Option<Message> {
+        let notification = headline.into_iter().fold(notification, Notification::with_headline);
         Some(Message {
             version: Message::VERSION,
             cluster: state.spec.as_ref()?.cluster.clone(),
@@ -212,7 +256,7 @@ impl Notifier {
             urgency: notification.urgency,
             about: notification.about,
             title: notification.title,
-            text: notification.text + &overall.unwrap_or_default(),
+            text: notification.text,
             part_of: notification.part_of.map(str::to_owned),
         })
     }

@@ -6,10 +6,10 @@
 #[cfg(test)]
 mod tests;
 
-use super::notification_text::{HOSTS_MISSING, Notification, cleared};
+use super::notification_text::{Notification, cleared};
 use crate::peer::OpenAlarm;
 use parking_lot::{Mutex, MutexGuard};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::BootTime;
@@ -103,12 +103,9 @@ impl AlarmTracker {
     }
 
     /// Compares the active alarms, by subject, with the last messages. Returns the messages to send.
-    ///
-    /// Without a quorum no end is reported, because a successor may know better.
     pub(super) fn compare(
         &mut self,
         active: &BTreeMap<String, Notification>,
-        has_quorum: bool,
         lease: Duration,
         now: BootTime,
     ) -> Vec<(String, Notification)> {
@@ -119,11 +116,13 @@ impl AlarmTracker {
                 .or_insert_with(|| AlarmRecord::new(&alarm.about, &alarm.title, now));
         }
         let absence = ABSENCE_MIN.max(3 * lease);
-        // The message about missing hosts covers their alarms until its end is due, because those end a little later.
-        let is_covered = self.records.iter().any(|(subject, record)| {
-            record.name == HOSTS_MISSING
-                && (active.contains_key(subject) || !matches!(record.last, LastMessage::Over { .. }))
+        // The message about a cause covers its consequences until its end is due, because those end a little later.
+        let ending = self.records.iter().filter(|(subject, record)| {
+            record.part_of.is_none()
+                && !active.contains_key(*subject)
+                && !matches!(record.last, LastMessage::Over { .. })
         });
+        let ending: BTreeSet<_> = ending.map(|(_, record)| record.name.clone()).collect();
         let mut messages = Vec::new();
         for (subject, record) in &mut self.records {
             let alarm = active.get(subject);
@@ -132,10 +131,10 @@ impl AlarmTracker {
                 record.last == LastMessage::Unknown && now < elected + NEW_LEADER_FACTOR * absence;
             let message = match alarm {
                 Some(alarm) => {
-                    let part_of = alarm.part_of.or(record.part_of.filter(|_| is_covered));
+                    let part_of = alarm.part_of.or(record.part_of.filter(|cause| ending.contains(*cause)));
                     record.while_active(&alarm.clone().part_of(part_of), now)
                 }
-                None if !has_quorum || is_too_early => None,
+                None if is_too_early => None,
                 None => record.while_absent(absence, now),
             };
             messages.extend(message.map(|message| (subject.clone(), message)));

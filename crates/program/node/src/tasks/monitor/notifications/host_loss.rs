@@ -1,68 +1,75 @@
-//! Makes one message for people out of everything that the loss of a host causes. Programs still get each part.
+//! Merges the message about a move into that about its lost owner. Programs still get both.
 
-use super::notification_text::{self, HOSTS_MISSING, Notification, follows_from};
+use super::notification_text::{self, Notification};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
-use twinsite_controller::Alarm;
-use twinsite_model::{BootTime, NodeId, State};
+use twinsite_controller::{Cause, Summary};
+use twinsite_model::{BootTime, NodeId, Operation, Outcome, State};
 
 /// Longest time that the message about a move waits for the alarm about its former owner.
 const HOLD_MAX: Duration = Duration::from_secs(30);
+/// Time in which the outage of a move is recorded.
+const HOLD_MIN: Duration = Duration::from_millis(200);
 
-/// The messages about finished moves whose former owners may be lost.
+/// The verified moves whose former owners may be lost.
 #[derive(Debug, Default)]
-pub(super) struct HeldMoves(Vec<(NodeId, BootTime, Notification)>);
+pub(super) struct HeldMoves(Vec<(NodeId, BootTime, Arc<Operation>)>);
+
+/// The leader's view of the hosts.
+pub(super) struct Hosts<'a> {
+    pub state: &'a State,
+    pub summary: Option<&'a Summary>,
+    pub heard: &'a BTreeSet<NodeId>,
+    /// Whether people have got the message about missing hosts before.
+    pub is_announced: bool,
+}
 
 impl HeldMoves {
-    pub(super) fn hold(&mut self, former_owner: NodeId, notification: Notification, now: BootTime) {
-        self.0.push((former_owner, now, notification));
+    pub(super) fn hold(&mut self, former_owner: NodeId, operation: Arc<Operation>, now: BootTime) {
+        self.0.push((former_owner, now, operation));
     }
 
-    /// Returns the message of each alarm by its subject, and the messages about moves that are due.
-    ///
-    /// `is_announced` tells whether people have got the alarm about missing hosts before.
-    pub(super) fn combine(
+    /// Returns the messages about moves that are due, and adds their titles to the active message about missing hosts.
+    pub(super) fn release(
         &mut self,
-        alarms: &[Alarm],
-        state: &State,
-        heard: &BTreeSet<NodeId>,
-        is_announced: bool,
+        active: &mut BTreeMap<String, Notification>,
+        hosts: &Hosts<'_>,
         now: BootTime,
-    ) -> (BTreeMap<String, Notification>, Vec<Notification>) {
-        let missing = alarms.iter().find_map(|alarm| match alarm {
-            Alarm::RedundancyLost { missing, .. } => Some(missing.as_slice()),
+    ) -> Vec<Notification> {
+        let mut problems = hosts.summary.iter().flat_map(|summary| &summary.problems);
+        let loss = problems.find_map(|problem| match &problem.cause {
+            Cause::Missing { nodes, .. } => Some((nodes, problem.lead.as_ref()?)),
             _ => None,
         });
-        let follows = |alarm| {
-            missing.zip(state.spec.as_ref()).is_some_and(|(nodes, spec)| follows_from(alarm, nodes, spec))
-        };
-        let word = |alarm| {
-            let notification = notification_text::raised(alarm, &|node| state.node_name(node));
-            (notification_text::subject(alarm), notification.part_of(follows(alarm).then_some(HOSTS_MISSING)))
-        };
-        let mut active: BTreeMap<_, _> = alarms.iter().map(word).collect();
-        let is_lost = |node: &NodeId| missing.is_some_and(|missing| missing.contains(node));
+        let lead = |node: &NodeId| loss.filter(|(nodes, _)| nodes.contains(node)).map(|(_, lead)| lead);
         let is_due = |(node, since, _): &mut (NodeId, BootTime, _)| {
-            is_lost(node) || is_announced || heard.contains(node) || now >= *since + HOLD_MAX
+            let has_no_alarm = hosts.is_announced || hosts.heard.contains(node);
+            lead(node).is_some() || now >= *since + if has_no_alarm { HOLD_MIN } else { HOLD_MAX }
         };
-        let moves = self.0.extract_if(.., is_due);
-        let moves: Vec<_> = moves
-            .map(|(node, _, it)| it.part_of((is_lost(&node) && !is_announced).then_some(HOSTS_MISSING)))
-            .collect();
-        let parts = moves.iter().chain(active.values()).filter(|part| part.part_of.is_some());
-        let parts: String = parts.map(|part| part.title.clone() + ".\n").collect();
-        if let Some(whole) = active.values_mut().find(|alarm| alarm.about == HOSTS_MISSING) {
-            whole.text.insert_str(0, &parts);
+        let mut messages = Vec::new();
+        for (node, _, operation) in self.0.extract_if(.., is_due) {
+            let Some(message) = notification_text::ended(hosts.state, &operation, Outcome::Verified) else {
+                continue;
+            };
+            let lead = lead(&node).filter(|_| !hosts.is_announced);
+            if let Some(whole) = lead.and_then(|lead| active.get_mut(&notification_text::subject(lead))) {
+                whole.text += &format!("\n{}.", message.title);
+            }
+            messages.push(message.part_of(lead.map(twinsite_controller::Alarm::as_str)));
         }
-        (active, moves)
+        messages
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::alarm_tracker::AlarmTracker;
+    use super::super::notification_text::HOSTS_MISSING;
+    use super::super::problem_messages;
     use super::*;
-    use std::sync::Arc;
+    use twinsite_controller::{Alarm, Headline, Problem};
+    use twinsite_model::{Incarnation, OperationId, OperationKind, Reason};
 
     const OWNER: NodeId = NodeId(1);
 
@@ -83,9 +90,24 @@ mod tests {
             let mut leader =
                 Self { tracker: AlarmTracker::default(), moves: HeldMoves::default(), state, second: 0 };
             leader.tracker.set_term(Some(1), leader.now());
-            let moved =
-                Notification { title: "public has moved".into(), ..notification_text::cleared("move", "") };
-            leader.moves.hold(OWNER, moved, leader.now());
+            let moved = Operation {
+                id: OperationId(1),
+                ip: "public".parse().unwrap(),
+                kind: OperationKind::Failover,
+                reason: Reason::OwnerSilent,
+                evidence: Vec::new(),
+                from: None,
+                target: NodeId(3),
+                target_incarnation: Incarnation(1),
+                by: String::new(),
+                overrides: Vec::new(),
+                detection: Duration::ZERO,
+                fence: None,
+                token: None,
+                steps: Vec::new(),
+                ended: None,
+            };
+            leader.moves.hold(OWNER, Arc::new(moved), leader.now());
             leader
         }
 
@@ -99,8 +121,11 @@ mod tests {
                 self.second += 1;
                 let (now, heard) = (self.now(), heard.iter().copied().collect());
                 let is_announced = self.tracker.has_raised(HOSTS_MISSING);
-                let (active, moves) = self.moves.combine(alarms, &self.state, &heard, is_announced, now);
-                let raised = self.tracker.compare(&active, true, Duration::from_secs(3), now);
+                let (state, summary) = (&self.state, summary(alarms));
+                let mut active = problem_messages::of_alarms(state, Some(&summary), alarms);
+                let hosts = Hosts { state, summary: Some(&summary), heard: &heard, is_announced };
+                let moves = self.moves.release(&mut active, &hosts, now);
+                let raised = self.tracker.compare(&active, Duration::from_secs(3), now);
                 sent.extend(raised.into_iter().map(|(_, message)| message).chain(moves));
             }
             sent.into_iter()
@@ -108,6 +133,24 @@ mod tests {
                 .map(|it| format!("{}\n{}", it.title, it.text))
                 .collect()
         }
+    }
+
+    /// Returns one problem that explains all alarms.
+    fn summary(alarms: &[Alarm]) -> Summary {
+        let problem = |first: &Alarm| Problem {
+            cause: match first {
+                Alarm::RedundancyLost { .. } => Cause::Missing { nodes: vec![OWNER], tolerated: Some(0) },
+                other => Cause::Alarm(other.clone()),
+            },
+            is_critical: false,
+            ip: None,
+            unserved: Vec::new(),
+            conditions: alarms.to_vec(),
+            lead: Some(first.clone()),
+            repair: None,
+        };
+        let problems = Vec::from_iter(alarms.first().map(problem));
+        Summary { headline: Headline::NoFailover, problems, unable: Vec::new(), lacks_certificate: false }
     }
 
     fn alarms() -> [Alarm; 3] {

@@ -1,8 +1,10 @@
 //! Selects and words notifications.
 
-use crate::tasks::monitor::alarm_text::{NodeNameLookup, consequence, describe_alarm};
-use twinsite_controller::{Alarm, Drift, FaultKind, Notice};
-use twinsite_model::{ClusterSpec, FloatingIpName, NodeId, Operation, OperationKind, Outcome, Reason};
+use twinsite_api::convert::outage_to_pb;
+use twinsite_api::view::outage_length;
+use twinsite_controller::wording::{NodeNameLookup, consequence, describe_alarm};
+use twinsite_controller::{Alarm, Drift, Notice};
+use twinsite_model::{Operation, OperationKind, Outcome, Reason, State, Trial, TrialOutcome};
 use twinsite_notify::NotificationUrgency;
 
 /// The content of a notification.
@@ -20,12 +22,26 @@ pub struct Notification {
     pub part_of: Option<&'static str>,
 }
 
-/// The name of the alarm about missing hosts. Its message covers their loss's consequences.
+/// The name of the alarm about missing hosts.
 pub(super) const HOSTS_MISSING: &str = "redundancy-lost";
 
 impl Notification {
-    fn new(urgency: NotificationUrgency, about: &str, title: String, text: impl Into<String>) -> Self {
+    pub(super) fn new(
+        urgency: NotificationUrgency,
+        about: &str,
+        title: String,
+        text: impl Into<String>,
+    ) -> Self {
         Self { urgency, about: about.to_owned(), title, text: text.into(), part_of: None }
+    }
+
+    /// Adds the cluster's headline, unless the message has it already.
+    #[must_use]
+    pub fn with_headline(mut self, headline: &str) -> Self {
+        if self.title != headline && !self.text.contains(headline) {
+            self.text += &format!("\nOverall: {headline}.");
+        }
+        self
     }
 
     pub(super) const fn part_of(mut self, subject: Option<&'static str>) -> Self {
@@ -114,19 +130,6 @@ pub(super) fn subject(alarm: &Alarm) -> String {
     format!("{} {object}", alarm.as_str())
 }
 
-/// Whether the loss of these nodes explains an alarm.
-pub(super) fn follows_from(alarm: &Alarm, missing: &[NodeId], spec: &ClusterSpec) -> bool {
-    match alarm {
-        Alarm::NoStandby { .. }
-        | Alarm::RedisAlone { .. }
-        | Alarm::NodeDegraded { kind: FaultKind::PeerLink, .. } => true,
-        Alarm::SiteUnhealthy { site } => {
-            spec.nodes.iter().any(|node| node.site == *site && missing.contains(&node.id))
-        }
-        _ => false,
-    }
-}
-
 /// Whether a move happened without an operator. An operator who stops the owner knows of the move.
 fn is_automatic(kind: OperationKind, reason: Reason) -> bool {
     matches!(kind, OperationKind::Failover | OperationKind::Failback | OperationKind::Forced)
@@ -134,20 +137,20 @@ fn is_automatic(kind: OperationKind, reason: Reason) -> bool {
 }
 
 /// Returns the notification for the end of a move. A planned move gets one only if its verification failed.
-pub fn ended(
-    ip: &FloatingIpName,
-    operation: &Operation,
-    outcome: Outcome,
-    name: NodeNameLookup<'_>,
-) -> Option<Notification> {
+pub fn ended(state: &State, operation: &Operation, outcome: Outcome) -> Option<Notification> {
+    let (ip, name) = (&operation.ip, |node| state.node_name(node));
     let to = name(operation.target);
     let from = operation.from.as_ref().map_or_else(|| "no node".to_owned(), |owner| name(owner.node));
-    let outage = operation.outage().unwrap_or_default().as_millis();
+    let outage =
+        state.outage_of(operation).map(|outage| outage_to_pb(&outage)).filter(|it| it.length_ms(0) > 0);
+    let outage =
+        outage.map(|it| format!(", after an outage of {}", outage_length(it.length_ms(0), it.at_least)));
+    let outage = outage.unwrap_or_default();
     match outcome {
         Outcome::Verified if is_automatic(operation.kind, operation.reason) => Some(Notification::new(
             NotificationUrgency::Over,
             "failover-ended",
-            format!("{ip} has moved from {from} to {to}, after an outage of {outage} ms"),
+            format!("{ip} has moved from {from} to {to}{outage}"),
             format!(
                 "Cause: {}.\nExternal probes reach the address there. Repair the cause; `twinsite events` shows each step.",
                 operation.evidence.join("; ")
@@ -169,10 +172,30 @@ pub fn ended(
     }
 }
 
+/// Returns the notification for a trial that has failed.
+pub(super) fn of_trial(trial: &Trial) -> Option<Notification> {
+    let Trial { by, failure, .. } = trial;
+    let (urgency, title, next) = match trial.outcome? {
+        TrialOutcome::Undone => (
+            NotificationUrgency::Note,
+            format!("The change by {by} made the service fail, and was undone"),
+            format!("`twinsite spec show --revision {}` prints what was tried.", trial.revision),
+        ),
+        TrialOutcome::Failed => (
+            NotificationUrgency::Alarm,
+            format!("The change by {by} made the service fail, and could not be undone"),
+            "`twinsite spec rollback --dry-run` shows the obstacle.".to_owned(),
+        ),
+        TrialOutcome::Kept | TrialOutcome::Superseded => return None,
+    };
+    Some(Notification::new(urgency, "trial-failed", title, format!("{failure}. {next}")))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use twinsite_controller::Decision;
+    use twinsite_model::NodeId;
 
     fn name(node: NodeId) -> String {
         format!("node-{node}")

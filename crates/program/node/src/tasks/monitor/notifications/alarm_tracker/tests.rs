@@ -67,7 +67,7 @@ impl Cluster {
             node.set_term((index == leader).then_some(term), now);
         }
         let active = active(self.alarm.filter(|_| now >= self.elected + BLIND));
-        for (_, message) in self.nodes[leader].compare(&active, true, LEASE, now) {
+        for (_, message) in self.nodes[leader].compare(&active, LEASE, now) {
             assert_eq!(message.urgency == NotificationUrgency::Over, self.alarm.is_none(), "{message:?}");
             self.waiting = Some(message);
         }
@@ -144,31 +144,28 @@ fn a_new_leader_repeats_or_ends_the_alarms_of_a_crashed_one() {
 }
 
 #[test]
-fn an_isolated_leader_ends_no_alarm_and_its_successor_does() {
+fn a_successor_ends_the_alarm_of_an_isolated_leader() {
     let (mut old, mut new) = (AlarmTracker::default(), AlarmTracker::default());
     let at = |minutes| BootTime(Duration::from_mins(minutes));
     old.set_term(Some(1), at(0));
     new.set_term(Some(2), at(0));
-    assert_eq!(old.compare(&active(Some("a")), false, LEASE, at(1)).len(), 1);
-    for minutes in [2, 3] {
-        assert_eq!(old.compare(&active(None), false, LEASE, at(minutes)), []);
-    }
+    assert_eq!(old.compare(&active(Some("a")), LEASE, at(1)).len(), 1);
     assert_eq!(old.handover(2), None);
     old.set_term(None, at(4));
     assert_eq!(new.exchange(1, old.handover(1).unwrap()), None);
     new.exchange(2, old.handover(2).unwrap());
-    assert_eq!(new.compare(&active(None), true, LEASE, at(4))[0].1.title, "Over: a");
+    assert_eq!(new.compare(&active(None), LEASE, at(4))[0].1.title, "Over: a");
 }
 
 #[test]
 fn a_late_end_from_a_former_leader_is_corrected() {
     let (mut leader, now) = (AlarmTracker::default(), BootTime::default());
     leader.set_term(Some(2), now);
-    leader.compare(&active(Some("a")), true, LEASE, now);
+    leader.compare(&active(Some("a")), LEASE, now);
     for (is_ending, repeats) in [(false, 0), (true, 1)] {
         let alarm = OpenAlarm { is_ending, ..leader.open_alarms().remove(0) };
         leader.exchange(2, vec![alarm]);
-        assert_eq!(leader.compare(&active(Some("a")), true, LEASE, now).len(), repeats);
+        assert_eq!(leader.compare(&active(Some("a")), LEASE, now).len(), repeats);
     }
 }
 

@@ -1,14 +1,15 @@
 //! The wording of alarms, for notifications and the API.
 
-use twinsite_controller::{Alarm, Drift, FaultKind, Obstacle};
+use crate::{Alarm, Drift, FaultKind, Obstacle};
 use twinsite_model::{FloatingIpName, NodeId};
 
-pub(crate) type NodeNameLookup<'a> = &'a dyn Fn(NodeId) -> String;
+/// Returns the name of a node.
+pub type NodeNameLookup<'a> = &'a dyn Fn(NodeId) -> String;
 
-/// Returns what an alarm means for users.
-pub(crate) const fn consequence(alarm: &Alarm) -> &'static str {
+/// Returns what an alarm means for users. Only the headline may say that they are served.
+pub const fn consequence(alarm: &Alarm) -> &'static str {
     match alarm {
-        Alarm::RedundancyLost { .. } => "The service works, but a failover needs a majority of the voters.",
+        Alarm::RedundancyLost { .. } => "Without a majority of the voters, no node takes over.",
         Alarm::NoStandby { .. } => "The service stops if the present owner fails.",
         Alarm::NotServed { .. } => "Users cannot reach the service at this address.",
         Alarm::BreakerOpen { .. } => "An address stays at an unhealthy site. A dead owner is still replaced.",
@@ -37,8 +38,8 @@ pub(crate) const fn consequence(alarm: &Alarm) -> &'static str {
         Alarm::RequestsFail { .. } => "Users get errors, or no response.",
         Alarm::RedisImpaired { .. } => "Logins and other changes of sessions may fail.",
         Alarm::MediaLost { .. } => "Participants on those instances have no audio or video.",
-        Alarm::SiteUnhealthy { .. } => "Only the upstreams of the other site serve.",
-        Alarm::RedisMissing => "Requests that need a session fail.",
+        Alarm::SiteUnhealthy { .. } => "An unhealthy upstream gets no new clients.",
+        Alarm::RedisMissing => "Users cannot log in, and requests that need a session fail.",
         Alarm::CertificateNotRenewed { .. } => "Browsers reject the service without a valid certificate.",
         Alarm::CertificateEnds { .. } => "After that day, the nodes reject each other and the cluster stops.",
         Alarm::RedisAlone { .. } => "All users would have to log in again.",
@@ -46,17 +47,12 @@ pub(crate) const fn consequence(alarm: &Alarm) -> &'static str {
 }
 
 /// Returns an alarm's one-line summary and its remedy.
-pub(crate) fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'static str) {
+pub fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'static str) {
     match alarm {
         Alarm::RedundancyLost { missing, tolerated } => {
             let missing: Vec<_> = missing.iter().map(|node| name(*node)).collect();
-            let left = match tolerated {
-                0 => "no further failure is tolerated".to_owned(),
-                1 => "one more failure is tolerated".to_owned(),
-                more => format!("{more} more failures are tolerated"),
-            };
             (
-                format!("{} missing; {left}", missing.join(", ")),
+                format!("{} missing; {}", missing.join(", "), tolerance(*tolerated)),
                 "Restore the missing nodes first: `systemctl status twinsite-node` on their hosts shows the cause.",
             )
         }
@@ -80,7 +76,7 @@ pub(crate) fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String
         ),
         Alarm::FailoverPending { ip } => (
             format!("The provider does not route {ip} to its owner yet"),
-            "See the line `PENDING` in `twinsite status` for the reason. The former owner keeps serving if it is running.",
+            "See the line `PENDING` in `twinsite status` for the reason.",
         ),
         Alarm::ProviderUnable { ip, node } => (
             format!("{} could not move {ip} at its provider", name(*node)),
@@ -88,11 +84,11 @@ pub(crate) fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String
         ),
         Alarm::NodeUnable { ip, node, why } => (
             format!("{} could not serve {ip}: {why}", name(*node)),
-            "`twinsite status` shows the line `UNABLE` while the problem lasts.",
+            "Repair that. `twinsite explain` shows each candidate.",
         ),
         Alarm::NodeDegraded { node, why, .. } => (
             format!("{} has a fault: {why}", name(*node)),
-            "`twinsite status` shows the line `ALARM` while the problem lasts.",
+            "`twinsite check --all` lists the faults of each host.",
         ),
         Alarm::RequestsFail { node, why } => (
             format!("Requests through {} fail: {why}", name(*node)),
@@ -107,12 +103,11 @@ pub(crate) fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String
             "The line `media` in `twinsite status` lists them.",
         ),
         Alarm::SiteUnhealthy { site } => {
-            (format!("No meeting instance at {site} is well"), "`twinsite upstream list` shows the evidence.")
+            (format!("No upstream at {site} is healthy"), "`twinsite upstream list` shows the evidence.")
         }
-        Alarm::RedisMissing => (
-            "No Redis is usable: users cannot log in".to_owned(),
-            "`twinsite redis show` lists the reachable servers. Start one.",
-        ),
+        Alarm::RedisMissing => {
+            ("No Redis is usable".to_owned(), "`twinsite redis show` lists the reachable servers. Start one.")
+        }
         Alarm::CertificateNotRenewed { hosts, expires } => (
             match expires {
                 Some(expires) => {
@@ -125,7 +120,7 @@ pub(crate) fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String
         Alarm::CertificateEnds { day } => (
             format!(
                 "Certificates of the cluster expire on {}",
-                twinsite_node_config::certificate_status::day(*day)
+                day.to_string().split('T').next().unwrap_or_default()
             ),
             "Run `twinsite credentials renew` on the host that has the cluster's folder.",
         ),
@@ -133,6 +128,14 @@ pub(crate) fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String
             format!("The local Redis of {} has no replica: its data is lost if it fails", name(*node)),
             "See `twinsite redis show`, and start the other server.",
         ),
+    }
+}
+
+pub(super) fn tolerance(tolerated: u32) -> String {
+    match tolerated {
+        0 => "no further failure is tolerated".to_owned(),
+        1 => "one more failure is tolerated".to_owned(),
+        more => format!("{more} more failures are tolerated"),
     }
 }
 

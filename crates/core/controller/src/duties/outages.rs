@@ -1,0 +1,273 @@
+//! Measures outages: from the last evidence that an address was served to the next. See `docs/operate.md`.
+
+use crate::evidence::service::{self, Failure, Service};
+use crate::evidence::view::View;
+use crate::feedback::alarms;
+use crate::moves::provider_calls;
+use crate::report::report_interval;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::{BootTime, Command, FloatingIpName, Format, NodeId, Outage, Step, Token, WallTime};
+
+/// Shortest outage that counts without a failover. A client's connection attempt outlasts a shorter gap.
+const OUTAGE_MIN: Duration = Duration::from_secs(2);
+/// Longest time until the probes confirm an owner that has begun to serve.
+const PROBE_DELAY_MAX: Duration = Duration::from_millis(2_500);
+/// Shortest interval between two judgements of an address that is served.
+const INTERVAL_MIN: Duration = Duration::from_millis(250);
+
+/// The leader's measurements in one term.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct OutageMeter {
+    addresses: BTreeMap<FloatingIpName, AddressMeter>,
+    /// Time at which all addresses are judged again.
+    next_round: BootTime,
+    /// The number of corrections of the cluster's time that the measurements assume.
+    clock_corrections: u64,
+    /// Outages that the state lacks, and how many of them the pending proposal has.
+    unrecorded: Vec<Outage>,
+    proposed: usize,
+}
+
+#[derive(Debug, Clone, Default)]
+struct AddressMeter {
+    /// Whether the address has not been served since its first placement.
+    is_new: bool,
+    /// The last evidence of service.
+    served_at: Option<BootTime>,
+    /// Whether the last judgement found the address served.
+    was_served: bool,
+    /// Time since which the owner with this token has had the address.
+    held_since: Option<(Token, BootTime)>,
+    running: Option<RunningOutage>,
+}
+
+#[derive(Debug, Clone)]
+struct RunningOutage {
+    outage: Outage,
+    /// Whether it counts at any length.
+    has_failover: bool,
+    /// Whether the address was served until a move took it from its owner.
+    is_gap_of_move: bool,
+    /// Whether its start is proposed or recorded.
+    is_recorded: bool,
+}
+
+impl OutageMeter {
+    /// Judges the addresses that are due. Returns the time of the next round.
+    pub(crate) fn measure(&mut self, view: &View<'_>, me: NodeId) -> BootTime {
+        let is_due = view.now >= self.next_round;
+        if is_due {
+            self.next_round = view.now + report_interval(view.timing).max(INTERVAL_MIN);
+            self.addresses.retain(|ip, _| view.ip(ip).is_some());
+        }
+        if std::mem::replace(&mut self.clock_corrections, view.state.clock_corrections)
+            != view.state.clock_corrections
+        {
+            self.addresses.clear();
+        }
+        // Without a majority, the others may have another leader and another owner.
+        if !view.leader_term.caught_up || !alarms::hears_majority(view, me) {
+            self.addresses.values_mut().for_each(|meter| meter.was_served = false);
+            return self.next_round;
+        }
+        for ip in &view.spec.floating_ips {
+            if !self.addresses.contains_key(&ip.name) {
+                self.addresses.insert(ip.name.clone(), AddressMeter::new(view, ip));
+            }
+            let Some(meter) = self.addresses.get_mut(&ip.name) else { continue };
+            if is_due || !meter.was_served || view.operation(&ip.name).is_some() || is_released(view, ip) {
+                let outage = meter.measure(view, ip);
+                self.unrecorded.extend(outage.filter(|_| view.state.format >= Format::EXCLUSIONS));
+            }
+        }
+        self.next_round
+    }
+
+    /// Returns the command that records the measured outages, if there are any.
+    pub(crate) fn command(&mut self) -> Option<Command> {
+        self.proposed = self.unrecorded.len();
+        (self.proposed > 0).then(|| Command::RecordOutages { outages: self.unrecorded.clone() })
+    }
+
+    /// Notes that the last command was applied.
+    pub(crate) fn recorded(&mut self) {
+        self.unrecorded.drain(..std::mem::take(&mut self.proposed));
+    }
+
+    /// Returns the start of the running outage of an address, unless it may be the short gap of a move from a working owner.
+    pub(crate) fn down_since(&self, ip: &FloatingIpName, now: WallTime) -> Option<WallTime> {
+        let running = self.addresses.get(ip)?.running.as_ref()?;
+        let is_brief_gap = running.is_gap_of_move && running.outage.length(now) < OUTAGE_MIN;
+        (running.counts(now) && !is_brief_gap).then_some(running.outage.began)
+    }
+}
+
+impl RunningOutage {
+    fn counts(&self, until: WallTime) -> bool {
+        self.has_failover || self.is_recorded || until.since(self.outage.began) >= OUTAGE_MIN
+    }
+}
+
+impl AddressMeter {
+    /// Continues the outage that an earlier leader has recorded, or whose failover it has begun.
+    fn new(view: &View<'_>, ip: &FloatingIpSpec) -> Self {
+        let operation = view.operation(&ip.name);
+        let is_new = operation.map_or(view.owner(&ip.name).is_none(), |it| it.from.is_none());
+        let last = view.state.outages.last(&ip.name);
+        let recorded = last.filter(|last| last.ended.is_none());
+        let recorded = recorded.map(|it| RunningOutage {
+            outage: it.clone(),
+            has_failover: false,
+            is_gap_of_move: false,
+            is_recorded: true,
+        });
+        let of_move = || {
+            let operation = operation.filter(|_| !is_new && !ip.provider.is_routed())?;
+            let began = operation.step(Step::Fence)?.started.minus(operation.detection);
+            let has_arrived = operation.step(Step::Observe).is_some_and(|step| step.finished.is_some());
+            let is_known = last.is_some_and(|last| last.ended > Some(began));
+            (!is_known && (!has_arrived || !operation.is_planned())).then(|| {
+                let cause = cause(view, ip, &Failure::Vacant(None));
+                let outage = Outage { ip: ip.name.clone(), began, ended: None, is_lower_bound: false, cause };
+                RunningOutage {
+                    outage,
+                    has_failover: !operation.is_planned(),
+                    is_gap_of_move: false,
+                    is_recorded: false,
+                }
+            })
+        };
+        let running = recorded.or_else(of_move);
+        Self { is_new: is_new && running.is_none(), running, ..Self::default() }
+    }
+
+    /// Returns an outage that is to be recorded now.
+    fn measure(&mut self, view: &View<'_>, ip: &FloatingIpSpec) -> Option<Outage> {
+        let owner = view.owner(&ip.name).filter(|owner| {
+            service::holds(view, ip, owner) && provider_calls::receiver(view, ip) == Some(owner.node)
+        });
+        let since = |token| self.held_since.filter(|(known, _)| *known == token).unwrap_or((token, view.now));
+        self.held_since = owner.map(|owner| since(owner.token));
+        let service = service::of(view, ip);
+        if self.running.is_none() && !self.is_new {
+            let outage = self.begin(view, ip, &service);
+            let is_gap_of_move = self.was_served && view.operation(&ip.name).is_some();
+            self.running = outage.map(|outage| RunningOutage {
+                outage,
+                has_failover: false,
+                is_gap_of_move,
+                is_recorded: false,
+            });
+        }
+        // After a power cut, the failover can begin before the reports show the time without a quorum.
+        if self.served_at.is_none()
+            && self.running.as_ref().is_some_and(|running| !running.is_recorded)
+            && let Some(earlier) = self.begin(view, ip, &service).filter(|it| it.is_lower_bound)
+            && let Some(running) = self.running.as_mut().filter(|it| earlier.began < it.outage.began)
+        {
+            running.outage = earlier;
+        }
+        self.was_served = matches!(service, Service::Served(_));
+        if let Service::Served(at) = service {
+            (self.served_at, self.is_new) = (Some(at), false);
+            return self.end(view);
+        }
+        let (running, operation) = (self.running.as_mut()?, view.operation(&ip.name));
+        running.has_failover |= operation.is_some_and(|it| !it.is_planned());
+        // The start of a short outage gets no entry of its own, which would delay the entries of the move.
+        let is_due = !running.is_recorded && running.outage.length(view.wall()) >= alarms::delay(view);
+        running.is_recorded |= is_due;
+        is_due.then(|| running.outage.clone())
+    }
+
+    fn begin(&self, view: &View<'_>, ip: &FloatingIpSpec, service: &Service) -> Option<Outage> {
+        let last_end = view.state.outages.last(&ip.name).and_then(|last| last.ended).unwrap_or_default();
+        let outage = |began: WallTime, is_lower_bound, cause| {
+            Some(Outage {
+                ip: ip.name.clone(),
+                began: began.max(last_end),
+                ended: None,
+                is_lower_bound,
+                cause,
+            })
+        };
+        let gap = (!self.was_served).then(|| self.unserved_without_quorum(view, ip)).flatten();
+        let gap = gap.filter(|began| *began > last_end);
+        // The owner of a routed address may have served without a quorum, and only it can tell.
+        let is_certain = !ip.provider.is_routed()
+            || view.owner(&ip.name).is_some_and(|owner| view.leader_term.report(owner.node).is_some());
+        if let Some(began) = gap.filter(|_| is_certain) {
+            return outage(began, true, "there was no quorum".to_owned());
+        }
+        let Service::Down(failure) = service else { return None };
+        let (began, is_lower_bound) = match self.served_at {
+            _ if gap.is_some() => (view.now, true),
+            _ if self.was_served && is_released(view, ip) && !ip.provider.is_routed() => (view.now, false),
+            Some(at) => (at, false),
+            // The former leader has fallen silent together with the owner.
+            None if was_lost_with_leader(view, ip) => {
+                (view.leader_term.elected_at - view.timing.election_max, false)
+            }
+            None => (view.now, true),
+        };
+        outage(view.wall_at(began), is_lower_bound, cause(view, ip, failure))
+    }
+
+    /// Returns the time at which the owner's lease had ended, if no voter knew of a quorum since the last evidence of service.
+    fn unserved_without_quorum(&self, view: &View<'_>, ip: &FloatingIpSpec) -> Option<WallTime> {
+        let (mut from, mut until) = (WallTime(0), view.wall());
+        let reports = view.voters().filter_map(|node| view.leader_term.report(node.id));
+        // The last report of a lost node is from before the gap.
+        for (at, report) in reports.filter(|(at, _)| view.now.since(*at) <= view.timing.lease) {
+            let gap = report.quorum_gap?;
+            from = from.max(view.wall_at(at).minus(gap.began));
+            until = until.min(view.wall_at(at).minus(gap.ended));
+        }
+        let timing = view.timing;
+        // A node learns of a quorum only with the response to a report.
+        let uncertainty = report_interval(timing) + timing.heartbeat;
+        let serves_for =
+            if ip.provider.is_routed() { 2 * timing.lease + timing.election_max } else { timing.lease };
+        let began = from.plus(uncertainty + serves_for).min(until);
+        let is_news = match self.served_at {
+            Some(at) => view.wall_at(at) <= began,
+            None => until.plus(timing.lease) >= view.wall_at(view.leader_term.elected_at),
+        };
+        (from > WallTime(0) && from <= until && is_news).then_some(began)
+    }
+
+    fn end(&mut self, view: &View<'_>) -> Option<Outage> {
+        let running = self.running.take()?;
+        let arrived = self.held_since.map(|(_, at)| at).filter(|at| view.now.since(*at) <= PROBE_DELAY_MAX);
+        let arrived = arrived.map(|at| view.wall_at(at)).filter(|at| *at >= running.outage.began);
+        let ended = arrived.unwrap_or_else(|| view.wall());
+        running.counts(ended).then_some(Outage { ended: Some(ended), ..running.outage })
+    }
+}
+
+fn was_lost_with_leader(view: &View<'_>, ip: &FloatingIpSpec) -> bool {
+    let is_silent = view.owner(&ip.name).is_some_and(|owner| view.leader_term.report(owner.node).is_none());
+    is_silent && view.operation(&ip.name).is_none()
+}
+
+/// Whether the owner has given the address up, or a move has taken it.
+fn is_released(view: &View<'_>, ip: &FloatingIpSpec) -> bool {
+    view.owner(&ip.name).is_some_and(|owner| {
+        view.leader_term.lease_manager.is_released(&ip.name, owner)
+            || (owner.revoked && view.operation(&ip.name).is_some_and(|it| it.detection.is_zero()))
+    })
+}
+
+fn cause(view: &View<'_>, ip: &FloatingIpSpec, failure: &Failure) -> String {
+    match failure {
+        Failure::Broken { node, why } => format!("{} could not serve it: {why}", view.name(*node)),
+        Failure::NoCertificate => "there was no certificate".to_owned(),
+        Failure::Vacant(node) => match (view.operation(&ip.name).and_then(|it| it.evidence.first()), node) {
+            (Some(evidence), _) => evidence.clone(),
+            (None, Some(node)) => format!("{} stopped serving it", view.name(*node)),
+            (None, None) => "it had no owner".to_owned(),
+        },
+    }
+}

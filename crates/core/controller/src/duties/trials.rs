@@ -1,0 +1,58 @@
+//! Ends the trial of a specification. Only a critical problem that the change can have caused undoes it.
+
+use crate::evidence::service::{self, Service};
+use crate::evidence::view::View;
+use crate::feedback::alarms;
+use crate::feedback::problems::{self, Cause, Problem};
+use std::time::Duration;
+use twinsite_model::{BootTime, Command, NodeId, Revision};
+
+/// Shortest time for which the service must fail. New upstreams and ports need a moment.
+const FAILURE_MIN: Duration = Duration::from_secs(5);
+/// Interval between two judgements.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Longest time for which the end of a trial waits for evidence of service.
+const EVIDENCE_WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// The leader's observation of the running trial. A new leader begins again.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct TrialJudge {
+    /// The trial, and the time since which its change has made the service fail.
+    failing: Option<(Revision, BootTime)>,
+    pub(crate) next_judgement: BootTime,
+}
+
+impl TrialJudge {
+    /// Returns the command that ends the trial, if that is due.
+    pub(crate) fn judge(&mut self, view: &View<'_>, me: NodeId) -> Option<Command> {
+        let trial = view.state.running_trial().filter(|_| view.now >= self.next_judgement)?;
+        self.next_judgement = view.now + INTERVAL;
+        if !view.settled() || !alarms::hears_majority(view, me) {
+            self.failing = None;
+            return None;
+        }
+        let is_moving = view.spec.floating_ips.iter().any(|ip| view.operation(&ip.name).is_some());
+        let Some(failure) = problems::all(view, me).into_iter().find(is_failure) else {
+            // A move may only interrupt a failure.
+            self.failing.take_if(|_| !is_moving);
+            let is_unknown =
+                view.spec.floating_ips.iter().any(|ip| service::of(view, ip) == Service::Unknown);
+            let wait = if is_unknown || is_moving { EVIDENCE_WAIT_MAX } else { Duration::ZERO };
+            let is_over = view.wall() >= trial.until.plus(wait);
+            return is_over.then_some(Command::EndTrial { trial: trial.revision, failure: None });
+        };
+        let since = self.failing.filter(|(of, _)| *of == trial.revision).map_or(view.now, |(_, since)| since);
+        self.failing = Some((trial.revision, since));
+        (view.now >= since + FAILURE_MIN.max(alarms::delay(view))).then(|| {
+            let failure = Some(failure.cause.direct().title(view.state));
+            Command::EndTrial { trial: trial.revision, failure }
+        })
+    }
+}
+
+/// The first certificate is no failure while its order runs.
+fn is_failure(problem: &Problem) -> bool {
+    let Cause::Change { effects, .. } = &problem.cause else { return false };
+    let is_ordering = effects[..] == [Cause::NoCertificate { has_failed: false }];
+    problem.is_critical && !is_ordering
+}

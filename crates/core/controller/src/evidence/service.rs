@@ -1,0 +1,101 @@
+//! Whether the clients of an address are served now. The headline, the record of outages and trials read this.
+
+use super::grade::{self, Impact, Outside};
+use super::view::View;
+use crate::feedback::certificates;
+use crate::moves::{placement, provider_calls};
+use crate::report::OutsideView;
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::{BootTime, NodeId, Owner};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Service {
+    /// The time is that of the last sign of life of the serving node.
+    Served(BootTime),
+    Down(Failure),
+    Unknown,
+}
+
+/// Why an address is not served.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Failure {
+    /// No running node has the address. This one had it last.
+    Vacant(Option<NodeId>),
+    /// The node that has the address cannot serve it.
+    Broken {
+        node: NodeId,
+        why: String,
+    },
+    NoCertificate,
+}
+
+pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
+    let Some(owner) = view.owner(&ip.name) else { return Service::Down(Failure::Vacant(None)) };
+    let is_gone = owner.revoked || placement::owner_gone(view, ip, owner).is_ok();
+    let receiver = provider_calls::receiver(view, ip).unwrap_or(owner.node);
+    if ip.provider.is_routed() && (is_gone || receiver != owner.node) {
+        return through_provider(view, ip, receiver);
+    }
+    let moving_from = view.operation(&ip.name).and_then(|operation| Some(operation.from.as_ref()?.node));
+    let is_held = holds(view, ip, owner);
+    if is_gone || (!is_held && moving_from.is_some() && !ip.provider.is_routed()) {
+        return Service::Down(Failure::Vacant(moving_from.or(Some(owner.node))));
+    }
+    if !ip.tls_ports.is_empty() && certificates::are_missing(view) {
+        return Service::Down(Failure::NoCertificate);
+    }
+    // The node's own findings come first, because they name the cause of a silence.
+    let findings = grade::findings(view, ip, owner.node).into_iter();
+    let worst = findings.min_by_key(|it| (it.impact, it.evidence.is_from_observers()));
+    let is_probed =
+        view.spec.upstreams.is_empty() || view.leader_term.opinions.has_good_vote(owner.node).is_some();
+    match worst {
+        // The probes are older than the new owner.
+        Some(it) if it.impact < Impact::Lossy && moving_from.is_some() && it.evidence.is_from_observers() => {
+            Service::Down(Failure::Vacant(moving_from))
+        }
+        Some(it) if it.impact < Impact::Lossy => {
+            Service::Down(Failure::Broken { node: owner.node, why: it.why })
+        }
+        _ if is_held
+            && is_probed
+            && (Outside::of(view, ip).is_reached() || responds(view, ip) != Some(false)) =>
+        {
+            served_by(view, ip, owner.node)
+        }
+        _ => Service::Unknown,
+    }
+}
+
+/// Whether an owner reports that it holds the address.
+pub(crate) fn holds(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> bool {
+    view.observed(owner.node, &ip.name).is_some_and(|seen| seen.held == Some(owner.token))
+}
+
+/// Judges a routed address by the node that gets its packets. That node serves whether it owns the address or not.
+fn through_provider(view: &View<'_>, ip: &FloatingIpSpec, receiver: NodeId) -> Service {
+    let is_running = view.fresh_report(receiver).is_some();
+    let own = grade::findings(view, ip, receiver).into_iter();
+    let mut own = own.filter(|it| it.impact == Impact::NotServed && !it.evidence.is_from_observers());
+    match (own.next(), responds(view, ip)) {
+        (Some(it), _) => Service::Down(Failure::Broken { node: receiver, why: it.why }),
+        (None, Some(true)) => Service::Served(view.now),
+        (None, None) if is_running => served_by(view, ip, receiver),
+        (None, None) if !view.settled() => Service::Unknown,
+        (None, _) => Service::Down(Failure::Vacant(Some(receiver))),
+    }
+}
+
+/// Whether any node responds to the probes from outside; `None` if there are none.
+fn responds(view: &View<'_>, ip: &FloatingIpSpec) -> Option<bool> {
+    let observers = view.spec.nodes.iter().filter(|node| grade::can_probe(view, ip, node));
+    let results = observers.filter_map(|node| view.observed(node.id, &ip.name)?.outside.as_ref());
+    results.map(|result| matches!(result, OutsideView::Answered { .. })).max()
+}
+
+fn served_by(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Service {
+    let owner = view.owner(&ip.name).filter(|owner| owner.node == node);
+    let renewed = owner.and_then(|owner| view.leader_term.lease_manager.last_grant(&ip.name, owner.token));
+    let reported = view.leader_term.report(node).map(|(at, _)| at);
+    renewed.max(reported).map_or(Service::Unknown, Service::Served)
+}

@@ -1,0 +1,103 @@
+//! Finds the problems that the last change of the specification can have caused.
+
+use super::Cause;
+use super::symptoms::Symptom;
+use crate::evidence::grade::Evidence;
+use crate::evidence::view::View;
+use crate::feedback::alarms::{self, SUSPECT};
+use crate::feedback::notice::{Alarm, Drift, Obstacle};
+use std::time::Duration;
+use twinsite_model::state::trial::TRIAL_AUTHOR;
+use twinsite_model::{ClusterSpec, WallTime};
+
+/// Time by which the last evidence of service may precede the change that ended it.
+const EVIDENCE_AGE_MAX: Duration = Duration::from_secs(2);
+
+type Group = (Cause, Vec<Symptom>);
+
+/// Merges the causes that began shortly after the last change, and concern a part that it changed.
+pub(super) fn blame(view: &View<'_>, groups: Vec<Group>) -> Vec<Group> {
+    let former = view.state.earlier_specs.back().filter(|former| former.replaced_by != TRIAL_AUTHOR);
+    let Some((former, new)) = former.zip(view.state.wanted_spec()) else { return groups };
+    let is_on_trial = view.state.running_trial().is_some();
+    let (blamed, mut groups): (Vec<_>, Vec<_>) = groups.into_iter().partition(|(cause, symptoms)| {
+        let has_followed = start(view, symptoms).map_or(is_on_trial, |start| {
+            start.plus(EVIDENCE_AGE_MAX) >= former.until
+                && (is_on_trial || start.since(former.until) < SUSPECT)
+        });
+        has_followed && concerns(view, cause, symptoms, &former.spec, new)
+    });
+    if !blamed.is_empty() {
+        let (effects, symptoms): (Vec<_>, Vec<_>) = blamed.into_iter().unzip();
+        groups.push((Cause::Change { effects }, symptoms.concat()));
+    }
+    groups
+}
+
+/// Returns the start of the worst symptom; `None` if that may have been before this leader's election.
+fn start(view: &View<'_>, symptoms: &[Symptom]) -> Option<WallTime> {
+    let down = symptoms.iter().find_map(|it| if let Symptom::Down(ip, _) = it { Some(ip) } else { None });
+    let verdicts = symptoms.iter().filter_map(|it| match it {
+        Symptom::Unhealthy(site) => Some(view.health(site).changed),
+        _ => None,
+    });
+    let of_alarm = || {
+        let alarm = symptoms.iter().filter_map(Symptom::alarm).min_by_key(|alarm| !alarm.is_critical())?;
+        let since = view.leader_term.pending_alarms.get(alarm).copied().unwrap_or(view.now);
+        (since > view.settled_at() + alarms::delay(view) / 4).then(|| view.wall_at(since))
+    };
+    down.and_then(|ip| view.leader_term.outages.down_since(ip, view.wall()))
+        .or_else(|| verdicts.max())
+        .or_else(of_alarm)
+}
+
+/// Whether the specifications differ in a part on which a cause depends.
+fn concerns(
+    view: &View<'_>,
+    cause: &Cause,
+    symptoms: &[Symptom],
+    old: &ClusterSpec,
+    new: &ClusterSpec,
+) -> bool {
+    let probes = || old.upstreams != new.upstreams || old.health != new.health || old.redis != new.redis;
+    let certificates = || old.certificates != new.certificates || old.acme != new.acme;
+    let addresses = || old.floating_ips != new.floating_ips;
+    let routes = || old.routes != new.routes;
+    match cause {
+        Cause::Missing { nodes, .. } => nodes
+            .iter()
+            .any(|node| old.node(*node).zip(new.node(*node)).is_some_and(|(old, new)| old.peer != new.peer)),
+        Cause::Provider { .. } => addresses() || old.nodes != new.nodes,
+        Cause::NoCertificate { .. } => certificates() || addresses() || routes(),
+        Cause::Upstreams(names) => {
+            let is_changed = |name: &twinsite_model::UpstreamName| {
+                new.upstreams
+                    .iter()
+                    .any(|it| it.stands_for(name.as_str()) && old.upstream(&it.name) != Some(it))
+            };
+            old.health != new.health
+                || old.redis != new.redis
+                || names.iter().any(is_changed)
+                || (old.upstreams.len() > new.upstreams.len() && !super::has_healthy_upstream(view))
+        }
+        Cause::NodeFault { .. } => match symptoms.iter().find_map(|it| it.evidence(view)) {
+            Some(Evidence::Upstreams | Evidence::Site) => probes(),
+            Some(Evidence::Files) => routes(),
+            Some(Evidence::Path(_)) => addresses(),
+            _ => addresses() || certificates() || old.proxy != new.proxy,
+        },
+        Cause::Alarm(alarm) => match alarm {
+            Alarm::NotServed { obstacle: Obstacle::OwnersFailed { .. }, .. } => true,
+            Alarm::RequestsFail { .. } => probes() || routes() || certificates() || old.proxy != new.proxy,
+            Alarm::RedisMissing | Alarm::RedisAlone { .. } | Alarm::RedisImpaired { .. } => {
+                old.redis != new.redis
+            }
+            Alarm::MediaLost { .. } | Alarm::Drift { what: Drift::AnnouncedDiffers { .. }, .. } => {
+                old.media != new.media || old.sites != new.sites
+            }
+            Alarm::CertificateNotRenewed { .. } => certificates(),
+            _ => alarm.ip().is_some() && addresses(),
+        },
+        Cause::Change { .. } | Cause::Paused | Cause::Vacant(_) => false,
+    }
+}

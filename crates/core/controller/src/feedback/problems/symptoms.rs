@@ -1,0 +1,120 @@
+//! Everything that is wrong now, in the order in which one fact can explain another.
+
+use crate::evidence::grade::{self, Evidence};
+use crate::evidence::service::{self, Failure, Service};
+use crate::evidence::view::View;
+use crate::feedback::notice::{Alarm, Drift, Obstacle};
+use crate::feedback::{alarms, certificates};
+use crate::moves::placement;
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::{FloatingIpName, NodeId, SiteName};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Symptom {
+    Paused,
+    Missing(Vec<NodeId>),
+    NoCertificate,
+    /// This site has unhealthy upstreams.
+    Unhealthy(SiteName),
+    Down(FloatingIpName, Failure),
+    Alarm(Alarm),
+}
+
+pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
+    let mut conditions = view.leader_term.alarms.clone();
+    let mut found = Vec::new();
+    // A new leader lacks reports.
+    if view.settled() {
+        conditions = alarms::conditions(view, me);
+        conditions.extend(certificates::alarm(view).into_iter().chain(certificates::order_alarms(view)));
+        let nodes = view.spec.nodes.iter().map(|node| node.id);
+        let missing: Vec<_> =
+            nodes.filter(|node| *node != me && view.fresh_report(*node).is_none()).collect();
+        found.extend((!missing.is_empty()).then_some(Symptom::Missing(missing)));
+    }
+    found.extend(conditions.into_iter().map(Symptom::Alarm));
+    found.extend(view.state.pause.iter().map(|_| Symptom::Paused));
+    found.extend(certificates::are_missing(view).then_some(Symptom::NoCertificate));
+    let sites = view.spec.sites.iter().filter(|site| view.health(&site.name).unhealthy > 0);
+    found.extend(sites.map(|site| Symptom::Unhealthy(site.name.clone())));
+    found.extend(
+        view.spec
+            .floating_ips
+            .iter()
+            .filter_map(|ip| Some(Symptom::Down(ip.name.clone(), failure(view, ip)?))),
+    );
+    found.sort_by_key(Symptom::rank);
+    found
+}
+
+/// Returns why an address is down. The short gap of a move from a working owner does not count.
+fn failure(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Failure> {
+    let Service::Down(failure) = service::of(view, ip) else { return None };
+    let has_lasted = view.leader_term.outages.down_since(&ip.name, view.wall()).is_some();
+    (has_lasted || !matches!(failure, Failure::Vacant(Some(_)))).then_some(failure)
+}
+
+/// Whether only the pause keeps an address from a running node.
+pub(super) fn waits_for_resume(view: &View<'_>, ip: &FloatingIpName) -> bool {
+    let Some(ip) = view.ip(ip).filter(|ip| view.operation(&ip.name).is_none()) else { return false };
+    let placement::PlacementDecision::Blocked(blocked) = placement::decide(view, ip) else { return false };
+    blocked.rules.iter().any(|result| result.rule == twinsite_model::SafetyRule::NotPaused && !result.holds())
+}
+
+impl Symptom {
+    fn rank(&self) -> u8 {
+        match self {
+            Self::Paused | Self::Alarm(Alarm::NotServed { obstacle: Obstacle::Policy, .. }) => 0,
+            Self::Alarm(Alarm::ProviderUnable { .. }) => 1,
+            Self::Missing(_) => 2,
+            Self::Alarm(Alarm::RedisMissing | Alarm::AddressConflict { .. }) | Self::NoCertificate => 3,
+            Self::Unhealthy(_) => 4,
+            _ if self.node_fault().is_some() => 5,
+            Self::Alarm(Alarm::NotServed { .. } | Alarm::FailoverPending { .. }) => 6,
+            Self::Alarm(_) => 7,
+            Self::Down(..) => 8,
+        }
+    }
+
+    pub(super) const fn alarm(&self) -> Option<&Alarm> {
+        if let Self::Alarm(alarm) = self { Some(alarm) } else { None }
+    }
+
+    /// Returns the node that cannot serve clients, with the reason.
+    pub(super) fn node_fault(&self) -> Option<(NodeId, &str)> {
+        match self {
+            Self::Down(_, Failure::Broken { node, why })
+            | Self::Alarm(
+                Alarm::NodeUnable { node, why, .. }
+                | Alarm::NotServed { obstacle: Obstacle::OwnerBroken { node, why }, .. },
+            ) => Some((*node, why)),
+            _ => None,
+        }
+    }
+
+    /// Returns the source of a node's fault.
+    pub(super) fn evidence(&self, view: &View<'_>) -> Option<Evidence> {
+        let (node, why) = self.node_fault()?;
+        let ip = view.ip(self.unserved().or_else(|| self.alarm()?.ip())?)?;
+        grade::findings(view, ip, node).into_iter().find(|it| why.ends_with(&it.why)).map(|it| it.evidence)
+    }
+
+    /// Returns the address that is not served.
+    pub(super) const fn unserved(&self) -> Option<&FloatingIpName> {
+        match self {
+            Self::Down(ip, _) | Self::Alarm(Alarm::NotServed { ip, .. }) => Some(ip),
+            _ => None,
+        }
+    }
+
+    /// Returns the address at which clients do not reach its owner.
+    pub(super) const fn unreached(&self) -> Option<&FloatingIpName> {
+        match self {
+            Self::Alarm(Alarm::Drift { what: Drift::AnnouncedDiffers { .. }, .. }) => None,
+            Self::Alarm(
+                Alarm::Drift { ip, .. } | Alarm::NotVerified { ip, .. } | Alarm::FailoverPending { ip },
+            ) => Some(ip),
+            _ => self.unserved(),
+        }
+    }
+}

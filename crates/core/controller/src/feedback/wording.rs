@@ -1,0 +1,255 @@
+//! The words for headlines, problems and alarms. Every display and every notification uses these.
+
+mod alarms;
+mod no_quorum;
+
+pub use alarms::{NodeNameLookup, consequence, describe_alarm};
+pub use no_quorum::{QuorumLoss, QuorumLossText};
+
+use super::headline::{Headline, Severity, Summary};
+use super::notice::{Alarm, Drift};
+use super::problems::{Cause, Problem, Repair};
+use std::fmt::Display;
+use twinsite_model::spec::diff;
+use twinsite_model::{FloatingIpName, NodeId, State, UpstreamName, Verdict};
+
+/// Maximum number of names in one line, and of consequences of one problem.
+const ITEMS_MAX: usize = 5;
+
+/// A problem for people. Commands stand between backticks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProblemText {
+    /// The cause, without a full stop.
+    pub title: String,
+    /// What users notice, as a sentence.
+    pub effect: String,
+    /// The next step, as a sentence.
+    pub remedy: String,
+    /// What follows from the cause.
+    pub consequences: Vec<String>,
+}
+
+impl Summary {
+    /// Words the headline: the effect on users.
+    pub fn headline_text(&self, state: &State) -> String {
+        match &self.headline {
+            Headline::NotServed(ip) => {
+                let others =
+                    self.problems.iter().flat_map(|problem| &problem.unserved).filter(|other| *other != ip);
+                down(state, std::iter::once(ip).chain(others))
+            }
+            Headline::NoCertificate => "HTTPS is not served: every handshake fails".to_owned(),
+            Headline::Moving(ip, to) => format!("{ip} is moving to {}", state.node_name(*to)),
+            Headline::Alarm(Alarm::Drift { ip, what: Drift::PortSilent { port } }) => {
+                format!("DOWN: port {port} of {} does not respond", address(state, ip))
+            }
+            Headline::Alarm(alarm) => consequence(alarm).trim_end_matches('.').to_owned(),
+            Headline::Lossy(ip) => format!("{ip} is served only in part: many probes fail"),
+            Headline::Unconfirmed => "No external probe confirms the service now".to_owned(),
+            Headline::NoFailover => "Served, but a failover is not possible now".to_owned(),
+            Headline::Problems(1) => "Served, with 1 problem".to_owned(),
+            Headline::Problems(count) => format!("Served, with {count} problems"),
+            Headline::Ready => "Served, and ready to fail over".to_owned(),
+            Headline::Healthy => "The cluster is healthy".to_owned(),
+        }
+    }
+
+    /// Words one of the problems.
+    pub fn problem_text(&self, state: &State, problem: &Problem) -> ProblemText {
+        let is_first = self.problems.first() == Some(problem);
+        let is_down = !problem.unserved.is_empty();
+        let effect = match (problem.cause.direct(), problem.conditions.first()) {
+            _ if is_first && is_down && self.headline.severity() == Severity::Critical => {
+                self.headline_text(state) + "."
+            }
+            _ if is_down => down(state, &problem.unserved) + ".",
+            (Cause::Missing { .. }, _) if !problem.is_critical => self.headline_text(state) + ".",
+            (Cause::Paused, _) => "A failed owner is not replaced.".to_owned(),
+            (Cause::NoCertificate { .. }, _) => {
+                "Browsers reject the service without a valid certificate.".to_owned()
+            }
+            (Cause::Alarm(alarm), _) | (_, Some(alarm)) => consequence(alarm).to_owned(),
+            (_, None) => "An unhealthy upstream gets no new clients.".to_owned(),
+        };
+        let causes = match &problem.cause {
+            Cause::Change { effects } => &effects[..],
+            cause => std::slice::from_ref(cause),
+        };
+        let effects = causes.iter().filter(|cause| **cause != problem.cause).map(|cause| cause.title(state));
+        let mut consequences: Vec<_> = effects
+            .chain(problem.conditions.iter().filter_map(|alarm| follows(state, causes, alarm)))
+            .collect();
+        consequences.dedup();
+        let more = consequences.len().saturating_sub(ITEMS_MAX);
+        consequences.truncate(ITEMS_MAX);
+        consequences.extend((more > 0).then(|| format!("{more} more")));
+        ProblemText {
+            title: problem.cause.title(state),
+            effect,
+            remedy: remedy(state, problem),
+            consequences,
+        }
+    }
+}
+
+impl Cause {
+    /// Words the cause. The text stays the same while the cause does.
+    pub(crate) fn title(&self, state: &State) -> String {
+        let names = |nodes: &[NodeId]| list(nodes.iter().map(|node| state.node_name(*node)));
+        match self {
+            Self::Change { .. } => {
+                change(state).unwrap_or_else(|| "The specification was changed".to_owned())
+            }
+            Self::Paused => state.pause.as_ref().map_or_else(String::new, |pause| {
+                let reason = twinsite_diagnostics::one_line(&pause.reason);
+                let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
+                format!("{} paused automatic moves until {}{reason}", pause.by, pause.until.to_minute())
+            }),
+            Self::Missing { nodes, tolerated: None }
+                if nodes.iter().all(|it| !state.nodes.contains_key(it)) =>
+            {
+                format!("{} was added, but has not started yet", names(nodes))
+            }
+            Self::Missing { nodes, tolerated } => {
+                let tolerance = tolerated.map(|tolerated| format!("; {}", alarms::tolerance(tolerated)));
+                format!(
+                    "{}{} missing{}",
+                    lost_site(state, nodes),
+                    names(nodes),
+                    tolerance.unwrap_or_default()
+                )
+            }
+            Self::Provider { ip, nodes, why } => {
+                format!("{} could not move {ip} at its provider: {why}", names(nodes))
+            }
+            Self::NoCertificate { .. } => {
+                let error =
+                    state.acme.certificates.values().find_map(|record| Some(&record.failure.as_ref()?.error));
+                error.map_or_else(
+                    || "There is no certificate yet".to_owned(),
+                    |error| format!("There is no certificate: {error}"),
+                )
+            }
+            Self::Upstreams(upstreams) => unhealthy(state, upstreams),
+            Self::NodeFault { nodes, why } => format!("{} cannot serve clients: {why}", names(nodes)),
+            Self::Vacant(ip) => match state.floating_ips.get(ip).and_then(|entry| entry.operation.as_ref()) {
+                Some(operation) => {
+                    format!("{ip} has not arrived at {} yet", state.node_name(operation.target))
+                }
+                None => format!("No running node has {ip}"),
+            },
+            Self::Alarm(alarm) => describe_alarm(alarm, &|node| state.node_name(node)).0,
+        }
+    }
+}
+
+fn remedy(state: &State, problem: &Problem) -> String {
+    let failover = problem.ip.as_ref().filter(|_| problem.repair == Some(Repair::Failover));
+    let text = match &problem.cause {
+        Cause::Change { .. } if problem.repair.is_none() => {
+            "`twinsite spec history` lists the changes. Apply a file without that one."
+        }
+        Cause::Change { .. } if state.running_trial().is_some() && problem.is_critical => {
+            "The trial undoes that in a moment; so does `twinsite spec rollback`."
+        }
+        Cause::Change { .. } => "`twinsite spec rollback` undoes that.",
+        Cause::Paused => "`twinsite resume` ends the pause.",
+        Cause::Missing { .. } => "`systemctl status twinsite-node` on each missing host shows the cause.",
+        Cause::Provider { .. } => "After the repair, `twinsite check --all` shows whether a move would work.",
+        Cause::NoCertificate { .. } => {
+            "`twinsite certificate list` shows the order, and `twinsite certificate renew` repeats it."
+        }
+        Cause::Upstreams(_) => "`twinsite upstream list` shows each probe.",
+        _ if let Some(ip) = failover => return format!("`twinsite failover --ip {ip}` moves the address."),
+        Cause::NodeFault { why, .. } if why.contains("certificate") => {
+            "`twinsite certificate list` shows each host's certificates."
+        }
+        Cause::NodeFault { .. } => "`twinsite explain` shows each candidate.",
+        Cause::Vacant(_) => "`twinsite explain` shows what the cluster waits for.",
+        Cause::Alarm(alarm) => describe_alarm(alarm, &|_| String::new()).1,
+    };
+    text.to_owned()
+}
+
+/// Words an alarm as a consequence, without its reason. Returns `None` if one of the causes says as much.
+fn follows(state: &State, causes: &[Cause], alarm: &Alarm) -> Option<String> {
+    let is_said = |cause: &Cause| match (cause, alarm) {
+        (Cause::Alarm(own), _) => own == alarm,
+        (Cause::Upstreams(_), Alarm::SiteUnhealthy { .. })
+        | (Cause::NoCertificate { .. }, Alarm::CertificateNotRenewed { .. }) => true,
+        _ => false,
+    };
+    match alarm {
+        Alarm::RedundancyLost { .. }
+        | Alarm::ProviderUnable { .. }
+        | Alarm::NodeUnable { .. }
+        | Alarm::NotServed { .. }
+        | Alarm::Drift { what: Drift::OutsideSilent, .. } => None,
+        Alarm::NodeDegraded { why, .. }
+            if causes.iter().any(|it| matches!(it, Cause::NodeFault { why: own, .. } if own == why)) =>
+        {
+            None
+        }
+        _ if causes.iter().any(is_said) => None,
+        Alarm::RequestsFail { node, .. } => Some(format!("Requests through {} fail", state.node_name(*node))),
+        _ => Some(describe_alarm(alarm, &|node| state.node_name(node)).0),
+    }
+}
+
+/// Describes the last change of the specification.
+fn change(state: &State) -> Option<String> {
+    let (former, new) = state.earlier_specs.back().zip(state.wanted_spec())?;
+    let changes = diff::changes(&former.spec, new);
+    let more = if changes.len() > 1 { format!(" and {} more", changes.len() - 1) } else { String::new() };
+    let (by, at) = (&former.replaced_by, former.until.to_minute());
+    Some(format!("It began after {by} changed the specification at {at}: {}{more}", changes.first()?.key))
+}
+
+fn unhealthy(state: &State, upstreams: &[UpstreamName]) -> String {
+    let mut all = state.spec.iter().flat_map(|spec| &spec.upstreams);
+    let failure = |upstream: &UpstreamName| {
+        let mut lines = state.verdicts.get(upstream)?.evidence.iter();
+        lines.find_map(|line| line.split_once(": bad (")?.1.strip_suffix(')'))
+    };
+    let example =
+        upstreams.iter().find_map(|upstream| Some(format!(" ({upstream}: {})", failure(upstream)?)));
+    let subject = if all.all(|it| state.verdict(&it.name) == Verdict::Unhealthy) {
+        "No upstream is healthy".to_owned()
+    } else {
+        format!("Unhealthy: {}", list(upstreams))
+    };
+    subject + &example.unwrap_or_default()
+}
+
+/// Returns the beginning of a title if the nodes are all of one site that serves.
+fn lost_site(state: &State, nodes: &[NodeId]) -> String {
+    let Some(spec) = &state.spec else { return String::new() };
+    let is_lost = |site: &&twinsite_model::spec::SiteSpec| {
+        let mut here = spec.nodes.iter().filter(|node| node.site == site.name).peekable();
+        !site.witness && here.peek().is_some() && here.all(|node| nodes.contains(&node.id))
+    };
+    spec.sites
+        .iter()
+        .find(is_lost)
+        .map(|site| format!("Site {} has no node: ", site.name))
+        .unwrap_or_default()
+}
+
+fn down<'a>(state: &State, ips: impl IntoIterator<Item = &'a FloatingIpName>) -> String {
+    let ips: Vec<_> = ips.into_iter().map(|ip| address(state, ip)).collect();
+    format!("DOWN: {} {} not served", list(&ips), if ips.len() == 1 { "is" } else { "are" })
+}
+
+fn address(state: &State, ip: &FloatingIpName) -> String {
+    let spec = state.spec.as_ref().and_then(|spec| spec.floating_ip(ip));
+    spec.map_or_else(|| ip.to_string(), |spec| format!("{ip} ({})", spec.address))
+}
+
+fn list(names: impl IntoIterator<Item = impl Display>) -> String {
+    let mut names = names.into_iter();
+    let shown: Vec<_> = names.by_ref().take(ITEMS_MAX).map(|name| name.to_string()).collect();
+    match names.count() {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
+}

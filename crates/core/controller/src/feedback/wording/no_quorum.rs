@@ -1,0 +1,120 @@
+//! What follows from a lost quorum for each address, as far as one node can tell.
+
+use super::{ProblemText, address, list};
+use crate::report::OutsideView;
+use std::collections::{BTreeMap, BTreeSet};
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::{FloatingIpName, NodeId, State};
+
+/// The observations of a node that knows of no quorum.
+#[derive(Debug, Clone)]
+pub struct QuorumLoss {
+    pub me: NodeId,
+    pub voters: BTreeSet<NodeId>,
+    /// The nodes that respond, this one included.
+    pub heard: BTreeSet<NodeId>,
+    /// This node's probes of the addresses.
+    pub probes: BTreeMap<FloatingIpName, OutsideView>,
+    /// Whether the probes are newer than the end of every lease that the last known quorum gave.
+    pub have_leases_ended: bool,
+}
+
+/// A lost quorum for people.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QuorumLossText {
+    /// The effect on users.
+    pub headline: String,
+    pub problem: ProblemText,
+    /// Whether a node still gets a lease, so that the others must have a quorum.
+    pub is_only_cut_off: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    Down,
+    /// This node cannot probe the address, and its owner does not respond.
+    OwnerMissing(NodeId),
+    /// The owner serves until its lease ends.
+    Ending,
+    /// The owner of a routed address serves without a quorum.
+    Frozen(NodeId),
+    /// This node serves with a lease.
+    Leased(NodeId),
+}
+
+impl QuorumLoss {
+    fn fate(&self, state: &State, ip: &FloatingIpSpec) -> Fate {
+        let owner = state.owner(&ip.name).map(|owner| owner.node);
+        match (self.probes.get(&ip.name), owner) {
+            (Some(OutsideView::Answered { node, .. }), _) if ip.serves_without_quorum() => {
+                Fate::Frozen(*node)
+            }
+            (Some(OutsideView::Answered { node, .. }), _)
+                if self.have_leases_ended && !ip.provider.is_routed() =>
+            {
+                Fate::Leased(*node)
+            }
+            (Some(OutsideView::Answered { .. }), _) => Fate::Ending,
+            (None, Some(owner)) if ip.provider.is_routed() && !self.heard.contains(&owner) => {
+                Fate::OwnerMissing(owner)
+            }
+            (None, Some(owner)) if ip.serves_without_quorum() => Fate::Frozen(owner),
+            (Some(OutsideView::Silent { .. }) | None, _) => Fate::Down,
+        }
+    }
+
+    pub fn text(&self, state: &State) -> QuorumLossText {
+        let name = |node: NodeId| state.node_name(node);
+        let ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
+        let fates: Vec<_> = ips.map(|ip| (address(state, &ip.name), self.fate(state, ip))).collect();
+        let down: Vec<_> = fates.iter().filter(|(_, fate)| *fate == Fate::Down).map(|(ip, _)| ip).collect();
+        let is_only_cut_off = fates.iter().any(|(_, fate)| matches!(fate, Fate::Leased(_)));
+        let mut consequences: Vec<_> = fates
+            .iter()
+            .filter_map(|(ip, fate)| match fate {
+                Fate::Down => None,
+                Fate::OwnerMissing(node) => {
+                    Some(format!("{ip} is probably down, because its owner {} is missing", name(*node)))
+                }
+                Fate::Ending => Some(format!("{ip} stops when its owner's lease ends")),
+                Fate::Frozen(node) => {
+                    Some(format!("{} still serves {ip}, and no node can take over", name(*node)))
+                }
+                Fate::Leased(node) => Some(format!("{} still serves {ip}", name(*node))),
+            })
+            .take(super::ITEMS_MAX)
+            .collect();
+        let headline = match down.len() {
+            0 if consequences.is_empty() => "No quorum: the cluster cannot fail over".to_owned(),
+            0 if is_only_cut_off => format!("No quorum at {}: {}", name(self.me), consequences.remove(0)),
+            0 => format!("No quorum: {}", consequences.remove(0)),
+            _ => format!("DOWN: no quorum, and nobody serves {}", list(down)),
+        };
+        let missing: Vec<_> = self.voters.difference(&self.heard).map(|node| name(*node)).collect();
+        let (all, needed) = (self.voters.len(), self.voters.len() / 2 + 1);
+        let title = if missing.is_empty() {
+            "The voters respond, but have no leader".to_owned()
+        } else {
+            format!(
+                "{} missing: {} of {all} voters are up, and {needed} are needed",
+                list(&missing),
+                all - missing.len()
+            )
+        };
+        if missing.len() >= needed && !is_only_cut_off {
+            consequences.push(format!(
+                "If the missing nodes are only cut off from {}, they have a quorum of their own",
+                name(self.me)
+            ));
+        }
+        let remedy = if missing.is_empty() {
+            "`journalctl -u twinsite-node` on their hosts shows the cause."
+        } else {
+            "Start them with `systemctl start twinsite-node`, or repair their network. \
+             Only if they are lost permanently, run `twinsite recover` on a survivor."
+        };
+        let problem =
+            ProblemText { title, effect: format!("{headline}."), remedy: remedy.to_owned(), consequences };
+        QuorumLossText { headline, problem, is_only_cut_off }
+    }
+}

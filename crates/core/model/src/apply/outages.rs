@@ -1,0 +1,61 @@
+//! Records outages.
+
+use super::Effect;
+use crate::event::Event;
+use crate::spec::ClusterSpec;
+use crate::state::State;
+use crate::state::outage::{CAUSE_LENGTH_MAX, OUTAGES_MAX, OUTAGES_WINDOW, Outage};
+use std::sync::Arc;
+
+impl State {
+    /// Adds outages. One that overlaps the last of its address continues that, so a repeated command changes nothing.
+    pub(super) fn record_outages(&mut self, outages: &[Outage]) -> (Effect, Vec<Event>) {
+        let mut events = Vec::new();
+        for new in outages {
+            if self.spec.as_ref().is_none_or(|spec| spec.floating_ip(&new.ip).is_none()) {
+                continue;
+            }
+            let entries = Arc::make_mut(&mut self.outages.entries);
+            let last = entries.iter_mut().rfind(|known| known.ip == new.ip);
+            let recorded = match last.filter(|last| last.ended.is_none_or(|ended| new.began < ended)) {
+                Some(last) if new.ended <= last.ended => continue,
+                Some(last) => {
+                    last.ended = new.ended;
+                    last.clone()
+                }
+                None => {
+                    let cause = new.cause.chars().take(CAUSE_LENGTH_MAX).collect();
+                    let outage = Outage { cause, ..new.clone() };
+                    entries.push_back(outage.clone());
+                    outage
+                }
+            };
+            events.push(Event::OutageRecorded(recorded));
+        }
+        if events.is_empty() {
+            return (Effect::Unchanged, events);
+        }
+        self.forget_old_outages();
+        (Effect::Done, events)
+    }
+
+    fn forget_old_outages(&mut self) {
+        let (entries, from) = (Arc::make_mut(&mut self.outages.entries), self.wall.minus(OUTAGES_WINDOW));
+        while let Some((ended, place)) =
+            entries.iter().enumerate().filter_map(|(place, outage)| Some((outage.ended?, place))).min()
+            && (ended < from || entries.len() > OUTAGES_MAX)
+        {
+            entries.remove(place);
+            self.outages.since = self.outages.since.max(ended);
+        }
+    }
+
+    /// Ends the outages of the addresses that a specification no longer has.
+    pub(super) fn end_outages_of_removed(&mut self, spec: &ClusterSpec) {
+        for outage in Arc::make_mut(&mut self.outages.entries) {
+            if outage.ended.is_none() && spec.floating_ip(&outage.ip).is_none() {
+                outage.ended = Some(self.wall);
+            }
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! Outages and trials.
+
+use super::fields::{WireEnum, read_name, write_name};
+use super::{DecodeError, wire};
+use crate::ids::Revision;
+use crate::state::outage::Outage;
+use crate::state::trial::{Trial, TrialOutcome};
+use crate::time::WallTime;
+
+pub(super) fn write_outage(outage: &Outage) -> wire::LogOutage {
+    wire::LogOutage {
+        ip: write_name(&outage.ip),
+        began_ms: outage.began.0,
+        ended_ms: outage.ended.map(|at| at.0),
+        lower_bound: outage.is_lower_bound,
+        cause: outage.cause.clone(),
+    }
+}
+
+pub(super) fn read_outage(outage: wire::LogOutage) -> Result<Outage, DecodeError> {
+    Ok(Outage {
+        ip: read_name(outage.ip, "ip")?,
+        began: WallTime(outage.began_ms),
+        ended: outage.ended_ms.map(WallTime),
+        is_lower_bound: outage.lower_bound,
+        cause: outage.cause,
+    })
+}
+
+pub(super) fn write_trial(trial: &Trial) -> wire::SnapshotTrial {
+    wire::SnapshotTrial {
+        revision: trial.revision.0,
+        by: trial.by.clone(),
+        until_ms: trial.until.0,
+        outcome: trial.outcome.map_or(0, WireEnum::write),
+        failure: trial.failure.clone(),
+    }
+}
+
+pub(super) fn read_trial(trial: wire::SnapshotTrial) -> Result<Trial, DecodeError> {
+    Ok(Trial {
+        revision: Revision(trial.revision),
+        by: trial.by,
+        until: WallTime(trial.until_ms),
+        outcome: TrialOutcome::read(trial.outcome)?,
+        failure: trial.failure,
+    })
+}

@@ -1,0 +1,44 @@
+//! Probes the upstreams and the peer addresses that a specification would bring, before it is applied.
+
+use crate::tasks::shared::NodeShared;
+use futures_util::future::{join, join_all};
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+use twinsite_connector::Connector;
+use twinsite_health::{UpstreamTarget, probe_port};
+use twinsite_model::ClusterSpec;
+use twinsite_model::dial::DialMap;
+
+/// Time for one probe. It fits into the time for a node's report.
+const TIMEOUT: Duration = Duration::from_millis(700);
+/// Maximum number of upstreams that are probed. The others count as working.
+const UPSTREAMS_MAX: usize = 256;
+
+/// The error of each probe, by name; empty if it passed.
+type Results = HashMap<String, String>;
+
+/// Returns the results for the upstreams, and for the nodes.
+pub(super) async fn probe(
+    shared: &NodeShared,
+    dial: &DialMap,
+    known: &ClusterSpec,
+    wanted: &ClusterSpec,
+) -> (Results, Results) {
+    let present: BTreeMap<_, _> =
+        known.upstreams.iter().map(|it| (&it.name, UpstreamTarget::of(it))).collect();
+    let targets = wanted.upstreams.iter().filter(|_| shared.proxy.is_some()).map(UpstreamTarget::of);
+    let new =
+        targets.filter(|target| known.health != wanted.health || present.get(&target.name) != Some(target));
+    let upstreams = new.take(UPSTREAMS_MAX).map(async |target| {
+        let name = target.name.to_string();
+        (name, shared.probes.probe_once(&wanted.health, target, TIMEOUT).await.err().unwrap_or_default())
+    });
+    let connector = Connector::new(dial.clone());
+    let others = wanted.nodes.iter().filter(|node| node.id != shared.node.me);
+    let moved = others.filter(|node| known.node(node.id).is_some_and(|former| former.peer != node.peer));
+    let peers = moved.map(async |node| {
+        (node.name.to_string(), probe_port(&connector, node.peer, TIMEOUT).await.err().unwrap_or_default())
+    });
+    let (upstreams, peers) = join(join_all(upstreams), join_all(peers)).await;
+    (upstreams.into_iter().collect(), peers.into_iter().collect())
+}

@@ -1,0 +1,62 @@
+//! Makes one message for people out of each problem. Programs also get each of its alarms.
+
+use super::notification_text::{self, Notification};
+use std::collections::BTreeMap;
+use twinsite_controller::wording::{ProblemText, QuorumLossText};
+use twinsite_controller::{Alarm, Summary};
+use twinsite_model::State;
+use twinsite_notify::NotificationUrgency;
+
+/// The topic of the message about a lost quorum. No leader can raise that alarm.
+pub(super) const NO_QUORUM: &str = "no-quorum";
+
+/// Returns the message of each raised alarm by its subject.
+pub fn of_alarms(
+    state: &State,
+    summary: Option<&Summary>,
+    alarms: &[Alarm],
+) -> BTreeMap<String, Notification> {
+    let message = |alarm: &Alarm| {
+        let alone = notification_text::raised(alarm, &|node| state.node_name(node));
+        let Some((summary, problem)) = summary.and_then(|summary| {
+            Some((summary, summary.problems.iter().find(|problem| problem.conditions.contains(alarm))?))
+        }) else {
+            return alone;
+        };
+        match problem.lead.as_ref().or(problem.conditions.first()) {
+            Some(lead) if lead != alarm => alone.part_of(Some(lead.as_str())),
+            _ => of_problem(
+                alarm.as_str(),
+                &summary.problem_text(state, problem),
+                !problem.unserved.is_empty(),
+            ),
+        }
+    };
+    let mut messages: Vec<_> =
+        alarms.iter().map(|alarm| (notification_text::subject(alarm), message(alarm))).collect();
+    // Of two alarms with one subject, the one for people comes last, and stays.
+    messages.sort_by_key(|(_, message)| message.part_of.is_none());
+    messages.into_iter().collect()
+}
+
+pub fn of_quorum_loss(loss: &QuorumLossText) -> Notification {
+    of_problem(NO_QUORUM, &loss.problem, true)
+}
+
+/// The title and the first line have the effect on users, the cause and the next step. A phone shows only the title, so an outage comes first.
+fn of_problem(about: &str, problem: &ProblemText, is_down: bool) -> Notification {
+    let ProblemText { title: cause, effect, remedy, consequences } = problem;
+    let (title, first) = if is_down {
+        (effect.trim_end_matches('.'), format!("{cause}."))
+    } else {
+        (&**cause, effect.clone())
+    };
+    let lines = std::iter::once(format!("{first} {remedy}"))
+        .chain(consequences.iter().map(|line| format!("{line}.")));
+    Notification::new(
+        NotificationUrgency::Alarm,
+        about,
+        title.to_owned(),
+        lines.collect::<Vec<_>>().join("\n"),
+    )
+}

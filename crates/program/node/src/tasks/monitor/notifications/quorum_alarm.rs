@@ -1,0 +1,84 @@
+//! Each node reports a lost quorum itself, because there is no leader that could.
+
+use super::notification_text::{self, Notification};
+use super::problem_messages::{self, NO_QUORUM};
+use std::time::Duration;
+use twinsite_controller::wording::QuorumLossText;
+use twinsite_model::BootTime;
+
+/// Time that a node waits for its first quorum. The other hosts may start with it.
+const START_DELAY: Duration = Duration::from_secs(30);
+/// Minimum interval between messages about the same loss.
+const UPDATE_INTERVAL: Duration = Duration::from_secs(45);
+
+#[derive(Debug)]
+pub(super) struct QuorumAlarm {
+    started: BootTime,
+    /// The time and the title of the last message, while the quorum is lost.
+    sent: Option<(BootTime, String)>,
+    /// Whether that message was not the first.
+    is_update: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum QuorumMessage {
+    Send(Notification),
+    /// The end, for the targets that have got the alarm. A node that was only cut off has reached none.
+    End(Notification),
+}
+
+impl QuorumAlarm {
+    pub(super) const fn new(started: BootTime) -> Self {
+        Self { started, sent: None, is_update: false }
+    }
+
+    /// `loss` is `None` while there is a quorum. `had_quorum`: this process has known one before.
+    pub(super) fn next(
+        &mut self,
+        loss: Option<&QuorumLossText>,
+        had_quorum: bool,
+        now: BootTime,
+    ) -> Option<QuorumMessage> {
+        let Some(loss) = loss.filter(|loss| !loss.is_only_cut_off) else {
+            let (_, title) = self.sent.take()?;
+            let text =
+                if loss.is_some() { "The other nodes have a quorum." } else { "There is a quorum again." };
+            let text = format!("{text} `twinsite status` shows whether clients are served.");
+            let over = Notification { text, ..notification_text::cleared(NO_QUORUM, &title) };
+            return Some(if self.is_update { QuorumMessage::Send(over) } else { QuorumMessage::End(over) });
+        };
+        let alarm = problem_messages::of_quorum_loss(loss);
+        let is_due = match &self.sent {
+            Some((at, title)) => *title != alarm.title && now >= *at + UPDATE_INTERVAL,
+            None => had_quorum || now >= self.started + START_DELAY,
+        };
+        is_due.then(|| {
+            self.is_update = self.sent.replace((now, alarm.title.clone())).is_some();
+            QuorumMessage::Send(alarm)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use twinsite_controller::wording::ProblemText;
+
+    fn loss(is_only_cut_off: bool) -> QuorumLossText {
+        let text = || "DOWN".to_owned();
+        let problem = ProblemText { title: text(), effect: text(), remedy: text(), consequences: Vec::new() };
+        QuorumLossText { headline: text(), problem, is_only_cut_off }
+    }
+
+    #[test]
+    fn a_loss_is_one_message_and_a_start_or_a_cut_is_none() {
+        let at = |second| BootTime(Duration::from_secs(second));
+        let mut alarm = QuorumAlarm::new(at(0));
+        assert_eq!(alarm.next(Some(&loss(false)), false, at(20)), None);
+        assert_eq!(alarm.next(Some(&loss(true)), true, at(90)), None);
+        assert!(matches!(alarm.next(Some(&loss(false)), true, at(100)), Some(QuorumMessage::Send(_))));
+        assert_eq!(alarm.next(Some(&loss(false)), true, at(900)), None);
+        assert!(matches!(alarm.next(None, true, at(901)), Some(QuorumMessage::End(_))));
+        assert_eq!(alarm.next(None, true, at(902)), None);
+    }
+}
