@@ -149,10 +149,11 @@ fn lasting(state: &v1::State) -> v1::State {
         (upstream.announced_token, upstream.revision) = (None, 0);
     }
     for ip in &mut lasting.floating_ips {
-        (ip.owner, ip.operation, ip.revision) = (None, None, 0);
+        (ip.owner, ip.operation, ip.availability, ip.revision) = (None, None, None, 0);
     }
     lasting.automatic_failovers_ms.clear();
     lasting.history.clear();
+    lasting.outages.clear();
     lasting.session_token = None;
     lasting
 }
@@ -180,7 +181,16 @@ fn assert_grown(before: &v1::State, after: &v1::State, what: &str) {
         assert!(held(after) >= held(before), "{what}: {:?} after {:?}", held(after), held(before));
     }
     let oldest = after.history.first().map_or(0, |operation| operation.id);
-    for operation in before.history.iter().filter(|operation| operation.id >= oldest) {
-        assert!(after.history.contains(operation), "{what}: {operation:?} is not in {:?}", after.history);
+    // The outage of a move is recorded when it ends, which can be after the move.
+    let without_outage =
+        |it: &v1::Operation| v1::Operation { outage_ms: None, outage_at_least: false, ..it.clone() };
+    let history: Vec<_> = after.history.iter().map(without_outage).collect();
+    for operation in before.history.iter().filter(|operation| operation.id >= oldest).map(without_outage) {
+        assert!(history.contains(&operation), "{what}: {operation:?} is not in {history:?}");
+    }
+    let oldest = after.outages.first().map_or(0, |outage| outage.began_ms);
+    for outage in before.outages.iter().filter(|outage| outage.began_ms >= oldest) {
+        let is_kept = after.outages.iter().any(|it| it.began_ms == outage.began_ms);
+        assert!(is_kept, "{what}: {outage:?} is not in {:?}", after.outages);
     }
 }

@@ -53,8 +53,10 @@ async fn a_removal_keeps_the_quorum_and_revokes_access() {
         ask_as(&lab, "gra-2", command).assert_one_line(&["was removed from the cluster"]);
     }
     wait_until("the removed node is not ready", SOON, || !is_ready(&lab, "gra-2"));
-    let log = fs::read_to_string(lab.cluster.log(&TestCluster::node(&name("gra-2")))).unwrap();
-    assert!(log.contains("removed from the cluster: stop this node"), "{log}");
+    let log = lab.cluster.log(&TestCluster::node(&name("gra-2")));
+    wait_until("the removed node logs the remedy", SOON, || {
+        fs::read_to_string(&log).unwrap().contains("removed from the cluster: stop this node")
+    });
 
     // One of the four remaining nodes is lost. Only removals that keep a quorum are allowed.
     lab.cluster.kill(&TestCluster::node(&name("sbg-2"))).await.unwrap();

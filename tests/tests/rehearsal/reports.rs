@@ -40,9 +40,12 @@ async fn survivors_report_a_failover_but_not_a_planned_move() {
     let settled = |status: &Value| status["floating_ips"][0]["moving"].is_null();
     let status = lab.wait_supervised("an owner", SOON, |status| owner(status).is_some() && settled(status));
     let home: NodeName = owner(&status).unwrap().parse().unwrap();
+    let rto = lab.ask(&["rto"]).out;
+    let lines: Vec<_> = rto.lines().collect();
+    assert!(lines[0].starts_with("availability of public: 100 %"), "{rto}");
     assert_eq!(
-        lab.ask(&["rto"]).out.trim_end(),
-        "no address has moved from one owner to another yet; `twinsite drill` rehearses it"
+        lines[1..],
+        ["no address has moved from one owner to another yet; `twinsite drill` rehearses it"]
     );
 
     let there = if home.as_str().starts_with("gra") { "sbg" } else { "gra" };

@@ -337,7 +337,9 @@ impl Command {
             Self::Redis(_) => Format::REDIS,
             Self::CorrectClock { .. } | Self::Acme(AcmeCommand::SetAuthorityError { .. }) => Format::FOUNDING,
             Self::Acme(_) | Self::SetUpstreamAddresses { .. } => Format::WEB,
-            Self::BeginOperation { reason: Reason::OperatorClose, .. } => Format::EXCLUSIONS,
+            Self::BeginOperation { reason: Reason::OperatorClose, .. }
+            | Self::RecordOutages { .. }
+            | Self::EndTrial { .. } => Format::EXCLUSIONS,
             Self::BeginOperation { detection, .. } if !detection.is_zero() => Format::RECORDS,
             Self::BeginOperation { reason, .. } if reason.is_of_format_9() => Format::AVAILABILITY,
             Self::WithdrawCertificate { .. } => Format::AVAILABILITY,
@@ -346,7 +348,6 @@ impl Command {
             }
             // A late member with an older program must stop at this entry, because it would refuse it.
             Self::RaiseFormat { format } if *format >= Format::EXCLUSIONS => *format,
-            Self::RecordOutages { .. } | Self::EndTrial { .. } => Format::EXCLUSIONS,
             Self::TrySpec { spec, .. } => spec.required_format().max(Format::EXCLUSIONS),
             Self::ApplySpec { spec } => spec.required_format(),
             Self::PutNode { node } => node.required_format(),

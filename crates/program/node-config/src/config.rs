@@ -258,7 +258,7 @@ fn parse_node(path: &Path, text: &str) -> Result<NodeConfig, FileError> {
     }
     let mut node: NodeConfig =
         parse_toml(text).map_err(|diagnostic| FileError::new(path.display(), with_right_file(diagnostic)))?;
-    node.file = path.to_owned();
+    path.clone_into(&mut node.file);
     let base = path.parent().unwrap_or(Path::new("."));
     absolutize(&mut node, base, service_manager::credentials().as_deref());
     Ok(node)

@@ -139,7 +139,7 @@ impl MaintenanceService for Service {
                 || former.health != wanted.health
                 || former.nodes != wanted.nodes
         };
-        let asks_hosts = asks_hosts && state.wanted_spec().filter(is_relevant).is_some();
+        let asks_hosts = asks_hosts && state.wanted_spec().as_ref().is_some_and(is_relevant);
         let checks = if asks_hosts { self.ask_hosts(&wanted).await } else { Vec::new() };
         let unservable = hosts::unservable(&wanted, &checks);
         warnings.extend(hosts::failed_probes(&wanted, &checks));

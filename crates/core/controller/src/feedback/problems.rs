@@ -175,11 +175,14 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
                 (_, Some((node, other))) => {
                     other == why || (nodes.contains(&node) && symptom.unserved().is_some())
                 }
-                (Symptom::Down(_, Failure::Vacant(Some(node))), _) => nodes.contains(node),
+                (
+                    Symptom::Down(_, Failure::Vacant(Some(node)))
+                    | Symptom::Alarm(Alarm::RequestsFail { node, .. }),
+                    _,
+                ) => nodes.contains(node),
                 (Symptom::Alarm(Alarm::NoStandby { ip } | Alarm::NotServed { ip, .. }), _) => {
                     has_candidate(view, ip, nodes)
                 }
-                (Symptom::Alarm(Alarm::RequestsFail { node, .. }), _) => nodes.contains(node),
                 (Symptom::Alarm(Alarm::NodeDegraded { node, why: other, .. }), _) => {
                     nodes.contains(node) && other == why
                 }

@@ -45,7 +45,7 @@ impl RenderInput {
             cluster_file.is_absolute().then(|| read_node(&cluster_file.with_file_name("node.toml")).ok())?
         };
         let host = source.cluster.is_none().then(|| node.clone().or_else(of_host)).flatten();
-        let spec = match host.as_ref().and_then(|host| KnownSpec::current(host)) {
+        let spec = match host.as_ref().and_then(KnownSpec::current) {
             Some(known) => known.spec,
             None => read_cluster(&cluster_file)?,
         };
