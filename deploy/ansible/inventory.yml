@@ -10,9 +10,13 @@ twinsite:
   vars:
     # On the machine that runs the playbooks:
     twinsite_package: files/twinsite_0.17.0_amd64.deb # made by `cargo xtask package`
-    twinsite_cluster_file: files/cluster.toml
-    twinsite_credentials: files/credentials # ca.pem, and for each host a folder with node.pem, node.key and passwords
+    twinsite_cluster_file: files/meet/cluster.toml # files/meet is the folder of `twinsite init`
+    twinsite_credentials: files/meet/hosts # or a folder with ca.pem, and for each host a folder with node.pem, node.key and passwords
     # The one host that bootstraps a new cluster.
     twinsite_bootstrap: gra-1
     # The metrics address of each host.
     twinsite_metrics: "{{ ansible_host }}:7102"
+    # Further tables of node.toml, for all hosts or for one:
+    # twinsite_settings: |
+    #   [redis]
+    #   listen = "127.0.0.1:6379"

@@ -9,7 +9,17 @@
     twinsite_nodes: "{{ lookup('ansible.builtin.file', twinsite_cluster_file) }}"
     twinsite_cluster: "{{ twinsite_nodes | regex_search('(?m)^cluster = \"([^\"]+)\"', '\\1') | first }}"
     twinsite_api: "{{ twinsite_nodes | regex_findall('(?m)^api = \"([^\"]+)\"') }}"
+    twinsite_is_founded: "{{ ansible_play_hosts | map('extract', hostvars, ['twinsite_data', 'stat', 'exists']) | select | list | length > 0 }}"
+    # The folder of `twinsite init` has each host's files one level deeper.
+    twinsite_own: "{{ [twinsite_credentials, inventory_hostname] | path_join }}"
+    twinsite_files: "{{ [twinsite_own + '/credentials/'] if (twinsite_own + '/credentials') is directory else [twinsite_credentials + '/ca.pem', twinsite_own + '/'] }}"
   tasks:
+    - name: Look for the data of a cluster, beside which no host may found another
+      ansible.builtin.stat:
+        path: /var/lib/twinsite/consensus.redb
+        get_checksum: false
+      register: twinsite_data
+
     - name: Copy the package
       ansible.builtin.copy:
         src: "{{ twinsite_package }}"
@@ -53,9 +63,7 @@
         owner: root
         group: root
         mode: "0600"
-      loop:
-        - "{{ twinsite_credentials }}/ca.pem"
-        - "{{ twinsite_credentials }}/{{ inventory_hostname }}/"
+      loop: "{{ twinsite_files }}"
       no_log: true
 
     - name: Pass a renewed certificate to running services, because systemd does so only at their start

@@ -150,7 +150,10 @@ pub fn run_command(command: Command) -> CommandOutput {
 
 /// Like [`run_command`], with another deadline.
 pub fn run_command_within(mut command: Command, limit: Duration) -> CommandOutput {
-    command.env("RUST_LOG", "error").env_remove("TWINSITE_CLIENT");
+    if command.get_envs().all(|(name, _)| name != "RUST_LOG") {
+        command.env("RUST_LOG", "error");
+    }
+    command.env_remove("TWINSITE_CLIENT");
     let child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

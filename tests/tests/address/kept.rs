@@ -187,7 +187,9 @@ fn rare_ten_thousand_websockets_outlast_a_move() {
     measure("direct");
     fixture.switch_to("sbg-1");
     measure("relayed");
-    assert_eq!(fixture.closes(), 0);
+    let mut closed = fixture.wait_for_data(SOON);
+    closed.retain(|(_, record)| record.closes > 0);
+    assert!(closed.is_empty(), "{} were closed, first {:?}", closed.len(), closed.first());
 }
 
 #[test]

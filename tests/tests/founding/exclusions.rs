@@ -84,10 +84,16 @@ fn kept_connections_outlast_a_renewal_and_end_with_their_carrier() {
     let output = sites.ask(&["credentials", "withdraw", "gra-1"]).assert_success().out;
     assert!(output.contains("its holder is node gra-1"), "{output}");
 
-    // The files of the removed host fit only its address.
+    // The files of the removed host follow its name to another address.
     let output =
         sites.0.run(DESK, &format!("twinsite members add --site gra --address {DESK} --folder meet"));
-    assert!(output.contains("gra-2 has the id 4"), "{output}");
+    assert!(output.contains("gra-1 has the id 4"), "{output}");
+    let settings = || sites.0.run(DESK, "cat meet/hosts/gra-1/node.toml");
+    assert!(settings().contains(&format!("{DESK}:7102")), "{}", settings());
+    // A replacement that has not started yet takes a corrected address.
+    sites.0.run(DESK, "twinsite members replace gra-1 --address 10.9.9.9");
+    assert!(settings().contains("10.9.9.9:7102"), "{}", settings());
+    assert!(sites.0.run(DESK, &format!("twinsite members list {as_ada}")).contains("10.9.9.9:7100"));
     let serial = sites.0.run(DESK, &format!("twinsite credentials withdraw ada {as_ada}"));
     let serial = serial.split(' ').next().unwrap();
     assert!(sites.0.run(DESK, "cat meet/exclusions.toml").contains(serial), "also for the caller's own");

@@ -149,8 +149,8 @@ impl Operator {
     fn change_hosts(&mut self) {
         let add = self.line("twinsite members add").replace("10.1.0.2", SPARE);
         self.bring_up(&add, SPARE, 6);
-        let firewall = self.line("twinsite render firewall").replace("NAME", "gra-3");
-        assert!(self.hosts.run(SPARE, &format!("cd /; {firewall}; nft list ruleset")).contains("7100"));
+        let rules = self.hosts.run(SPARE, "cd /; twinsite render firewall | nft -f -; nft list ruleset");
+        assert!(rules.contains("dport 7100") && rules.contains("dport 7102"), "{rules}");
         self.types("twinsite members remove", &[("NAME", "gra-3")]);
         self.hosts.lose(HOSTS[0]);
         self.hosts.run(HOSTS[0], "rm -r /etc/twinsite/*");
@@ -202,7 +202,8 @@ fn the_operators_page_works_as_typed() {
     operator.change_hosts();
     operator.exclude_a_stolen_host();
     operator.recover_on_sbg_1();
-    // The test of the package covers its installation.
+    // The test of the package covers its installation, and that of the lifecycle the firewall's unit.
     operator.line("apt install");
+    operator.line("systemctl reload-or-restart twinsite-firewall");
     assert_eq!(operator.untyped, BTreeSet::new());
 }

@@ -27,9 +27,13 @@ impl Demo {
     }
 
     fn with(arguments: &[&str], log_filter: &str) -> Self {
+        Self::as_typed(&[arguments, &["--profile", &profile().to_string()]].concat(), log_filter)
+    }
+
+    fn as_typed(arguments: &[&str], log_filter: &str) -> Self {
         let temporary = tempfile::tempdir().unwrap();
         let mut command = Command::new(program());
-        command.args(arguments).args(["--profile", &profile().to_string()]);
+        command.args(arguments);
         command.env("TMPDIR", temporary.path()).env_remove("TWINSITE_CLIENT");
         command.env("RUST_LOG", format!("twinsite={log_filter}"));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -97,6 +101,34 @@ impl Drop for Demo {
         self.process.kill().ok();
         self.process.wait().ok();
     }
+}
+
+#[test]
+fn a_demo_slows_down_after_a_stall_and_restarts_a_killed_node() {
+    let mut demo = Demo::as_typed(&["demo", "--embedded"], "info");
+    let stall = format!("kill -STOP {0}; sleep 0.5; kill -CONT {0}", demo.process.id());
+    assert!(Command::new("sh").args(["-c", &stall]).status().unwrap().success());
+    let is_slow = || demo.ask(&["spec", "show"]).out.contains("profile = \"wan\"");
+    twinsite_tests::wait_until("the timings `wan`", Duration::from_mins(1), is_slow);
+    let node = format!(" node --config {}/sbg-2/", demo.directory().display());
+    assert!(Command::new("pkill").args(["-KILL", "-f", &node]).status().unwrap().success());
+    assert!(demo.out.by_ref().any(|line| line.unwrap().contains("the demo has restarted node sbg-2")));
+}
+
+#[tokio::test]
+async fn a_failed_start_keeps_the_log_that_it_names() {
+    let options = twinsite_lab::process::ClusterOptions {
+        launcher: twinsite_lab::process::Launcher::new("/bin/false"),
+        directory: None,
+        profile: profile(),
+        shape: twinsite_drill::scenario::topology::ClusterShape::default(),
+        store: twinsite_drill::scenario::topology::StoreChoice::Embedded,
+        lab: None,
+    };
+    let error = twinsite_lab::process::Cluster::start(options, &mut |_| ()).await.unwrap_err().to_string();
+    let log = PathBuf::from(error.split([' ', ':']).find(|word| word.ends_with(".log")).expect(&error));
+    assert!(log.exists(), "{error}");
+    fs::remove_dir_all(log.ancestors().nth(2).unwrap()).unwrap();
 }
 
 #[test]

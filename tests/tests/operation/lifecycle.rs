@@ -106,8 +106,8 @@ impl Operator {
 
     /// Loads the firewall of each host, once that host knows of the new one.
     fn load_firewalls(&self, new: Option<&str>) {
-        for (name, address) in &self.hosts {
-            let load = line("render firewall NAME").replace("NAME", name);
+        for address in self.hosts.values() {
+            let load = line("twinsite-firewall");
             let known = new.unwrap_or(address).replace('.', "\\.");
             self.field
                 .host(address)

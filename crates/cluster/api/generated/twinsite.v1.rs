@@ -1444,13 +1444,13 @@ pub struct Problem {
     /// The cause, in one line.
     #[prost(string, tag = "2")]
     pub title: ::prost::alloc::string::String,
-    /// What users notice.
+    /// The effect on users.
     #[prost(string, tag = "3")]
     pub effect: ::prost::alloc::string::String,
     /// The next step.
     #[prost(string, tag = "4")]
     pub remedy: ::prost::alloc::string::String,
-    /// What follows from the cause, one line each.
+    /// The consequences of the cause, one line each.
     #[prost(string, repeated, tag = "5")]
     pub consequences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The floating IP that it concerns; empty if there is none, or several.
@@ -1465,6 +1465,9 @@ pub struct Problem {
     /// With REPAIR_ROLLBACK: the revision of the specification to restore.
     #[prost(uint64, tag = "9")]
     pub spec_revision: u64,
+    /// The floating IPs that it keeps from being served.
+    #[prost(string, repeated, tag = "10")]
+    pub unserved: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The most important fact about the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -14,7 +14,9 @@ pub use names::{
     provider_call_outcome, provider_call_outcome_to_pb, reason, reason_to_pb, result, result_to_pb, step,
     step_to_pb, verdict, verdict_to_pb, way, way_to_pb,
 };
-pub use records::{availability_to_pb, headline_to_pb, outage_to_pb, problem_to_pb, problems_to_pb, trial};
+pub use records::{
+    availability_to_pb, headline_to_pb, outage_to_pb, problems_to_pb, quorum_loss_to_pb, trial,
+};
 pub use state::{
     drill_record_to_pb, operation_to_pb, owner_to_pb, running_drill_to_pb, specs_to_pb, state_to_pb, token,
     token_to_pb,

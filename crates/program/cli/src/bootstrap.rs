@@ -34,7 +34,7 @@ pub(crate) use copies::keep_copy;
 pub(crate) use draft::{FloatingIpDraft, SiteValues, SpecDraft};
 pub(crate) use error::ClusterFolderError;
 pub(crate) use error::InvitationError;
-pub(crate) use folder::{ClusterFolder, GeneratedFiles, text_of};
+pub(crate) use folder::{ClusterFolder, GeneratedFiles, default_folder, text_of};
 pub(crate) use inheritance::mode_of;
 pub(crate) use invitation::{Invitation, InvitationToken, accept};
 pub(crate) use renewal::RenewedCertificate;

@@ -5,6 +5,8 @@ const findUpstream = (name) => page.overview.sites.flatMap((site) => site.upstre
 const cost = (text) => h("p", { class: "cost" }, text);
 const obstacle = (text) => h("p", {}, fact({ severity: "critical", text }));
 const select = (label, name, options) => h("label", {}, label, h("select", { name }, options.map(([value, text]) => h("option", { value }, text))));
+const newWork = () => (page.overview.has_media ? "rooms" : "clients");
+const changeText = ({ key, before, after }) => `${key}: ${before || "not set"} → ${after || "not set"}`;
 const reasonField = () => h("label", {}, "Reason", h("input", { name: "reason", maxlength: 200, autocomplete: "off" }));
 
 // Returns the sentences about a plan's effect on the present clients.
@@ -85,8 +87,20 @@ const ACTIONS = {
     title: () => "Reset the breaker", confirm: "Reset", done: "The breaker is closed.", method: "MaintenanceService/ResetBreaker",
     describe: () => "Automatic failovers start again. If their cause persists, each one interrupts all connections.",
   }),
-  drain: drainAction(true, "Drain", (name) => `${name} gets no new rooms. Running rooms stay, with ${counted(findUpstream(name).connections, "connection")} now.`),
-  undrain: drainAction(false, "Undrain", (name) => `${name} gets new rooms again. No connection is interrupted.`),
+  rollback: {
+    title: () => "Undo the last change", confirm: "Undo the change", done: "The former specification is in force.", needsAdmin: true,
+    async preview(revision) {
+      const { earlier, spec_revision } = await call("MaintenanceService/ListSpecs", {}), former = earlier.at(-1);
+      if (String(former?.revision) !== revision) return { content: obstacle("The specification has changed again. `twinsite spec history` lists the changes.") };
+      const { spec_json } = former, { changes = [] } = await call("MaintenanceService/CheckSpec", { spec_json, force: true });
+      return {
+        content: [cost(`This restores revision ${revision}, which ${former.replaced_by} replaced.`), h("ul", {}, changes.map((change) => h("li", {}, changeText(change))))],
+        run: (request_id) => call("MaintenanceService/ApplySpec", { spec_json, mutation: { request_id, expected_spec_revision: spec_revision } }),
+      };
+    },
+  },
+  drain: drainAction(true, "Drain", (name) => `${name} gets no new ${newWork()}. It keeps its ${counted(findUpstream(name).connections, "connection")}.`),
+  undrain: drainAction(false, "Undrain", (name) => `${name} gets new ${newWork()} again. No connection is interrupted.`),
   abort_drill: simpleAction({
     title: () => "Abort the drill", confirm: "Abort the drill", done: "The drill is stopping.",
     method: "DrillService/AbortDrill", body: () => ({ reason: "aborted in the console" }),

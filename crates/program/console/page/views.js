@@ -29,7 +29,8 @@ NARROW.addEventListener("change", () => document.querySelectorAll(".panel").forE
 // Returns the button of an action. A viewer gets none, and no change is possible without a quorum.
 function button(label, action, target = "", name = null, key = action, helps = false) {
   const isOff = !page.overview.has_quorum || page.connectionError != null;
-  return (mayOperate() || ACTIONS[action].isRead) && h("button",
+  const isAllowed = ACTIONS[action].needsAdmin ? page.user?.role === "admin" : mayOperate() || ACTIONS[action].isRead;
+  return isAllowed && h("button",
     { type: "button", class: helps && "primary", "data-key": key, "data-action": action, "data-target": target, "aria-label": name, "aria-disabled": isOff && "true" }, label);
 }
 
@@ -46,7 +47,8 @@ function addressView(address, index) {
   ]);
   return section(`${address.name} · ${address.address}`,
     h("dl", { class: "facts" }, item("Owner", address.owner), item("Served, as seen from outside", address.served), item("Failover", address.failover)),
-    address.availability && h("p", { class: "note" }, `Availability: ${address.availability}`),
+    // Without a quorum, the running outage is not recorded yet.
+    address.availability && page.overview.has_quorum && h("p", { class: "note" }, `Availability: ${address.availability}`),
     buttons.length > 0 && h("div", { class: "buttons" }, buttons));
 }
 
@@ -55,15 +57,15 @@ function lengthOf({ outage_ms, duration_ms, is_outage_lower_bound }) {
   return outage_ms === 0 ? "no outage" : `outage ${is_outage_lower_bound ? "at least " : ""}${duration(outage_ms)}`;
 }
 
-function problemsView({ problems, addresses }) {
-  const labels = { resume: "Resume…", reset_breaker: "Reset the breaker…", failover: "Fail over…" };
+function problemsView({ problems, addresses, headline }) {
+  const labels = { resume: "Resume…", reset_breaker: "Reset the breaker…", failover: "Fail over…", rollback: "Undo the change…" };
   const unserved = addresses.find((address) => address.served.severity === "critical") ?? addresses[0];
   const firstAid = problems.find((problem) => problem.action && problem.severity === "critical");
   return problems.length > 0 && section("Problems", h("ul", {}, problems.map((problem) =>
     h("li", { class: `problem row ${problem.severity}` },
-      h("div", {}, h("h3", {}, fact({ severity: problem.severity, text: problem.title })), h("p", {}, problem.consequence, " ", withCommands(problem.remedy)),
+      h("div", {}, h("h3", {}, fact({ severity: problem.severity, text: problem.title })), h("p", {}, problem.consequence !== `${headline.text}.` && `${problem.consequence} `, withCommands(problem.remedy)),
         problem.details.map((line) => h("p", { class: "note" }, withCommands(line)))),
-      problem.action && button(labels[problem.action], problem.action, problem.ip ?? unserved?.name, null, problem.action, problem === firstAid)))));
+      problem.action && button(labels[problem.action], problem.action, problem.spec_revision ?? problem.ip ?? unserved?.name, null, problem.action, problem === firstAid)))));
 }
 
 // Draws the sites and their links: the serving sites below, and the others above.

@@ -3,7 +3,7 @@
 use super::UnknownWireValue;
 use super::state::millis;
 use crate::v1;
-use twinsite_controller::wording::ProblemText;
+use twinsite_controller::wording::{ProblemText, QuorumLossText};
 use twinsite_controller::{Alarm, Repair, Severity, Summary};
 use twinsite_model::{Format, Outage, Revision, State, Trial, TrialOutcome, WallTime};
 
@@ -102,13 +102,20 @@ pub fn problems_to_pb(state: &State, summary: &Summary, raised: &[Alarm]) -> Vec
             alarms,
             repair: repair.into(),
             spec_revision,
+            unserved: problem.unserved.iter().map(ToString::to_string).collect(),
             ..problem_to_pb(summary.problem_text(state, problem), problem.is_critical)
         }
     });
     problems.collect()
 }
 
-pub fn problem_to_pb(text: ProblemText, is_critical: bool) -> v1::Problem {
+pub fn quorum_loss_to_pb(loss: &QuorumLossText) -> (v1::Headline, v1::Problem) {
+    let headline = v1::Headline { severity: v1::Severity::Critical.into(), text: loss.headline.clone() };
+    let unserved = loss.unserved.iter().map(ToString::to_string).collect();
+    (headline, v1::Problem { unserved, ..problem_to_pb(loss.problem.clone(), true) })
+}
+
+fn problem_to_pb(text: ProblemText, is_critical: bool) -> v1::Problem {
     let ProblemText { title, effect, remedy, consequences } = text;
     let severity = if is_critical { v1::Severity::Critical } else { v1::Severity::Warning };
     v1::Problem { severity: severity.into(), title, effect, remedy, consequences, ..v1::Problem::default() }

@@ -45,8 +45,14 @@ impl Context {
                 format!("{principal} may not do this: a certificate with role {needed} is required");
             return Err(ApiError::new(ErrorReason::PermissionDenied, problem));
         }
-        let description =
-            address.map_or_else(|| principal.to_string(), |ip| format!("{principal} from {ip}"));
+        let state = self.backend.local_state();
+        let node = if let Principal::Node(id) = principal {
+            state.spec.as_ref().and_then(|it| it.node(id))
+        } else {
+            None
+        };
+        let name = node.map_or_else(|| principal.to_string(), |node| format!("node {}", node.name));
+        let description = address.map_or_else(|| name.clone(), |ip| format!("{name} from {ip}"));
         Ok(Caller { principal, description })
     }
 

@@ -91,7 +91,7 @@ fn cause(obstacle: &Obstacle) -> String {
     match obstacle {
         Obstacle::Paused => "automatic moves are paused".to_owned(),
         Obstacle::Policy => "the policy allows only manual failovers".to_owned(),
-        Obstacle::OwnerBroken { node, why } => format!("the owner, node {node}, cannot serve: {why}"),
+        Obstacle::OwnerBroken { why, .. } => format!("the owner cannot serve: {why}"),
         Obstacle::NoCandidate => "no node can take over the address".to_owned(),
         Obstacle::OwnersFailed { applied: Some(revision) } => {
             format!("no node has served the address since specification revision {revision} was applied")

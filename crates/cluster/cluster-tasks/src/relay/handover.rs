@@ -25,6 +25,8 @@ use twinsite_model::{
 
 /// Interval at which new connections are bound. A provider's switch resets those that are newer.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(20);
+/// Each sweep visits all unbound sockets. With more of them it waits longer, or it would starve the link that confirms them.
+const SOCKETS_PER_INTERVAL: usize = 500;
 /// Pause while a connection is between its accept and its first read, or between its close and its end.
 const DETACH_RETRY: Duration = Duration::from_millis(1);
 
@@ -149,17 +151,20 @@ impl Relay {
     ) -> Result<std::convert::Infallible, HandoverError> {
         self.0.refusals.lock().clear();
         self.bind::<M>(sweep, Vec::new(), &sweep.targets).await?;
+        let sockets = self.0.sockets.unbound(&sweep.ip);
+        let interval =
+            SWEEP_INTERVAL * (1 + u32::try_from(sockets.len() / SOCKETS_PER_INTERVAL).unwrap_or(0));
         // A quick provider may switch before the targets would learn of the connections that open during this wait.
         let list_newer = async {
             loop {
-                M::sleep(SWEEP_INTERVAL).await;
+                M::sleep(interval).await;
                 let sockets = self.0.sockets.unbound(&sweep.ip);
                 self.0.carrier.lock().list(sweep.address, sweep.is_routed, &sockets, M::boot_now());
             }
         };
         tokio::select! {
             biased;
-            bound = self.bind::<M>(sweep, self.0.sockets.unbound(&sweep.ip), &sweep.targets) => bound?,
+            bound = self.bind::<M>(sweep, sockets, &sweep.targets) => bound?,
             never = list_newer => never,
         };
         self.0.carrier.lock().probe_before_move(sweep.address, M::boot_now());

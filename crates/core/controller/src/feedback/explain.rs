@@ -135,7 +135,12 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
     if view.spec.policy.observe_only {
         why.push("observe_only is set: moves are only logged".to_owned());
     }
-    why.extend(provider_calls::no_caller_reason(view, ip));
+    let is_refused = provider_calls::unable(view, &ip.name).next().is_some();
+    why.extend(if is_refused {
+        provider_calls::unmovable(view, ip)
+    } else {
+        provider_calls::no_caller_reason(view, ip)
+    });
     why.extend(lost_quorum(view, me, owner));
     why.extend(owner.and_then(|owner| redis::obstacle_after_loss_of(view, owner)));
     let can_move = why.is_empty();

@@ -21,11 +21,11 @@ const ITEMS_MAX: usize = 5;
 pub struct ProblemText {
     /// The cause, without a full stop.
     pub title: String,
-    /// What users notice, as a sentence.
+    /// The effect on users, as a sentence.
     pub effect: String,
     /// The next step, as a sentence.
     pub remedy: String,
-    /// What follows from the cause.
+    /// Further effects of the cause.
     pub consequences: Vec<String>,
 }
 
@@ -64,6 +64,11 @@ impl Summary {
             }
             _ if is_down => down(state, &problem.unserved) + ".",
             (Cause::Missing { .. }, _) if !problem.is_critical => self.headline_text(state) + ".",
+            (Cause::NodeFault { .. } | Cause::Provider { .. }, _)
+                if matches!(self.headline, Headline::NoFailover | Headline::Problems(_)) =>
+            {
+                self.headline_text(state) + "."
+            }
             (Cause::Paused, _) => "A failed owner is not replaced.".to_owned(),
             (Cause::NoCertificate { .. }, _) => {
                 "Browsers reject the service without a valid certificate.".to_owned()
@@ -103,7 +108,11 @@ impl Cause {
             Self::Paused => state.pause.as_ref().map_or_else(String::new, |pause| {
                 let reason = twinsite_diagnostics::one_line(&pause.reason);
                 let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
-                format!("{} paused automatic moves until {}{reason}", pause.by, pause.until.to_minute())
+                format!(
+                    "{} paused automatic moves until {}{reason}",
+                    author(&pause.by),
+                    pause.until.to_minute()
+                )
             }),
             Self::Missing { nodes, tolerated: None }
                 if nodes.iter().all(|it| !state.nodes.contains_key(it)) =>
@@ -201,8 +210,15 @@ fn change(state: &State) -> Option<String> {
     let (former, new) = state.earlier_specs.back().zip(state.wanted_spec())?;
     let changes = diff::changes(&former.spec, new);
     let more = if changes.len() > 1 { format!(" and {} more", changes.len() - 1) } else { String::new() };
-    let (by, at) = (&former.replaced_by, former.until.to_minute());
+    let (by, at) = (author(&former.replaced_by), former.until.to_minute());
     Some(format!("It began after {by} changed the specification at {at}: {}{more}", changes.first()?.key))
+}
+
+/// Omits the role of a caller whose name is the same, as in `admin admin`.
+fn author(by: &str) -> &str {
+    by.split_once(' ')
+        .filter(|(role, rest)| rest.split(' ').next() == Some(role))
+        .map_or(by, |(_, rest)| rest)
 }
 
 fn unhealthy(state: &State, upstreams: &[UpstreamName]) -> String {

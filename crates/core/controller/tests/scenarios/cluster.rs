@@ -5,6 +5,7 @@ use crate::redis::Servers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_controller::in_memory::{InMemoryCluster, Output, ProviderCalls, release, start_command};
+use twinsite_controller::report::QuorumGap;
 use twinsite_controller::{
     CallId, ControllerEffect, Explanation, FloatingIpView, Input, NodeReport, Notice, OperatorAction,
     OperatorAnswer, OperatorRefusal, OperatorRequest, OutsideView, Plan, ProviderView, ReleaseSource,
@@ -109,6 +110,8 @@ pub(crate) struct Cluster {
     pub(crate) redis: Servers,
     /// Partial failures, and the places from which the nodes probe.
     pub(crate) network: Network,
+    /// Start and end of the last time in which no node knew of a quorum.
+    pub(crate) quorum_gap: Option<(Duration, Duration)>,
     /// The emitted notices.
     pub(crate) notices: Vec<Notice>,
     /// The proposed commands, in order.
@@ -183,6 +186,7 @@ impl Cluster {
             provider: Provider { serves: true, ..Provider::default() },
             redis: Servers::default(),
             network: Network::default(),
+            quorum_gap: None,
             notices: Vec::new(),
             proposed: Vec::new(),
             granted_at: Duration::ZERO,
@@ -346,6 +350,9 @@ impl Cluster {
         }
         (report.site_reachable, report.load.tunnels) = (self.site_reachable, self.tunnels);
         report.announced.clone_from(&self.announced);
+        report.quorum_gap = self
+            .quorum_gap
+            .map(|(began, ended)| QuorumGap { began: self.since(began), ended: self.since(ended) });
         report.draining = self.emptied.contains(&node);
         report.not_ready =
             self.unprobed.contains(&node).then(|| "no upstream has been probed yet".to_owned());

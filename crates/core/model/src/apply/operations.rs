@@ -244,9 +244,9 @@ impl State {
         let owner = Owner { node: target, incarnation, token, since: now, revoked: false };
         let before = entry.owner.replace(owner.clone());
         assert!(before.is_none_or(|before| before.token < token), "tokens only grow");
+        let detail = format!("{} has token {token}", self.name_in_journal(target));
         let operation = self.running(ip, id)?;
         operation.token = Some(token);
-        let detail = format!("node {target} has token {token}");
         for (step, finished) in [(Step::Move, Some((now, StepResult::Done))), (Step::Observe, None)] {
             let detail = if finished.is_some() { detail.clone() } else { String::new() };
             operation.steps.push(StepRecord { step, started: now, finished, detail });
@@ -259,6 +259,11 @@ impl State {
         Ok((Effect::Done, events))
     }
 
+    /// The journal is replicated state, so older formats keep their text.
+    fn name_in_journal(&self, node: NodeId) -> String {
+        if self.format >= Format::EXCLUSIONS { self.node_name(node) } else { format!("node {node}") }
+    }
+
     fn retarget(
         &mut self,
         ip: &FloatingIpName,
@@ -267,6 +272,7 @@ impl State {
         detail: &str,
     ) -> HandlerResult {
         self.live(target, incarnation)?;
+        let name = self.name_in_journal(target);
         let operation = self.running(ip, id)?;
         if operation.token.is_some() {
             return Err(Refusal::TooLateToAbort(id));
@@ -277,7 +283,7 @@ impl State {
         operation.target = target;
         operation.target_incarnation = incarnation;
         if operation.evidence.len() < EVIDENCE_MAX {
-            operation.evidence.push(format!("target is now node {target}: {detail}"));
+            operation.evidence.push(format!("target is now {name}: {detail}"));
         }
         Ok((Effect::Done, vec![Event::Retargeted { ip: ip.clone(), operation: id, target }]))
     }

@@ -60,6 +60,22 @@ pub struct GeneratedFiles {
     pub client: Option<PathBuf>,
 }
 
+/// Returns `meet` if that exists, or else the only cluster folder in the current directory.
+pub(crate) fn default_folder() -> PathBuf {
+    folder_in(Path::new("."))
+}
+
+pub(super) fn folder_in(directory: &Path) -> PathBuf {
+    let is_cluster = |entry: &fs::DirEntry| {
+        ["cluster.toml", "hosts", "people"].iter().all(|it| entry.path().join(it).exists())
+    };
+    let others = (!directory.join("meet").exists()).then(|| fs::read_dir(directory).ok()).flatten();
+    match &others.into_iter().flatten().flatten().filter(is_cluster).collect::<Vec<_>>()[..] {
+        [only] => only.file_name().into(),
+        _ => "meet".into(),
+    }
+}
+
 impl ClusterFolder {
     /// Refers to the folder at this path, which need not exist.
     pub fn at(root: impl Into<PathBuf>) -> Self {

@@ -143,3 +143,16 @@ fn the_folder_gets_the_specification_and_keeps_the_former() {
     let former = folder.store_spec(&changed).unwrap().unwrap();
     assert_eq!([former, folder.spec_file()].map(|file| fs::read_to_string(file).unwrap()), [SPEC, &changed]);
 }
+
+#[test]
+fn the_default_folder_is_never_a_guess_between_two() {
+    let home = tempfile::tempdir().unwrap();
+    let mut found = Vec::new();
+    for name in ["shop", "wiki"] {
+        for part in ["cluster.toml", "hosts", "people"] {
+            fs::create_dir_all(home.path().join(name).join(part)).unwrap();
+        }
+        found.push(super::folder::folder_in(home.path()).display().to_string());
+    }
+    assert_eq!(found, ["shop", "meet"]);
+}

@@ -9,4 +9,6 @@ pub(crate) mod quorum;
 pub(crate) mod rto;
 pub(crate) mod status;
 pub(crate) mod top;
+#[cfg(test)]
+mod troubles;
 pub(crate) mod upstream_text;

@@ -4,6 +4,7 @@ pub(super) mod arguments;
 pub(crate) mod demo;
 pub(crate) mod simulate_provider;
 pub(super) mod simulate_provider_arguments;
+mod stalls;
 mod status;
 mod supervisor;
 mod up;

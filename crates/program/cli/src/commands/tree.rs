@@ -65,8 +65,8 @@ This program:  help, completion, --version{after-help}";
   twinsite switchover --to sbg --plan      preview a planned move
   twinsite help status                     explain a command
 
-Exit codes: 0 success; 1 refused or failed; 2 invalid usage; 3 no quorum (a stale view);
-4 no node responded; 5 the machine stalled during a drill: run it again."
+Exit codes:  0 success   1 refused or failed   2 invalid usage   3 no quorum
+             4 no node responded   5 a drill's machine stalled: run it again"
 )]
 pub struct CliArguments {
     /// Command to run

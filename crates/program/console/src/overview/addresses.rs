@@ -57,12 +57,7 @@ fn owner(view: &ClusterView<'_>, ip: &v1::FloatingIpState, now_ms: u64) -> Fact 
 
 fn served(view: &ClusterView<'_>, ip: &v1::FloatingIpState) -> Fact {
     if view.leader.is_none() {
-        // A node without a quorum names the addresses that nobody serves.
-        let is_down = |headline: &v1::Headline| {
-            headline.text.starts_with("DOWN")
-                && headline.text.split([' ', ',', '(', ')']).any(|word| word == ip.address)
-        };
-        return if view.health().and_then(|health| health.headline.as_ref()).is_some_and(is_down) {
+        return if view.problems().iter().any(|problem| problem.unserved.contains(&ip.name)) {
             Severity::Critical.of("No: there is no quorum")
         } else {
             Severity::Unknown.of("Unknown without the leader")

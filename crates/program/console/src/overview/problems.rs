@@ -15,12 +15,15 @@ pub(crate) struct Problem {
     pub title: String,
     pub consequence: String,
     pub remedy: String,
-    /// What follows from the cause, one line each.
+    /// The consequences of the cause, one line each.
     pub details: Vec<String>,
     /// The floating IP that it concerns, if there is exactly one.
     pub ip: Option<String>,
     /// The page's action that repairs it.
     pub action: Option<Repair>,
+    /// The revision that a rollback restores.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub spec_revision: Option<u64>,
 }
 
 /// An action of the page.
@@ -30,6 +33,7 @@ pub(crate) enum Repair {
     Resume,
     ResetBreaker,
     Failover,
+    Rollback,
 }
 
 fn problem(severity: Severity, title: String, consequence: &str, remedy: &str) -> Problem {
@@ -41,6 +45,7 @@ fn problem(severity: Severity, title: String, consequence: &str, remedy: &str) -
         details: Vec::new(),
         ip: None,
         action: None,
+        spec_revision: None,
     }
 }
 
@@ -68,12 +73,14 @@ fn of_cluster(known: &v1::Problem) -> Problem {
         v1::Repair::Resume => Some(Repair::Resume),
         v1::Repair::ResetBreaker => Some(Repair::ResetBreaker),
         v1::Repair::Failover => Some(Repair::Failover),
-        v1::Repair::Rollback | v1::Repair::Unspecified => None,
+        v1::Repair::Rollback => Some(Repair::Rollback),
+        v1::Repair::Unspecified => None,
     };
     Problem {
         details: known.consequences.clone(),
         ip: (!known.floating_ip.is_empty()).then(|| known.floating_ip.clone()),
         action,
+        spec_revision: (action == Some(Repair::Rollback)).then_some(known.spec_revision),
         ..problem(known.severity().into(), known.title.clone(), &known.effect, &known.remedy)
     }
 }

@@ -54,6 +54,6 @@ impl PeerClient {
             .await
             .map_err(|error| DeliveryError::Later(error.to_string()))?;
         let kind = if response.is_temporary { DeliveryError::Later } else { DeliveryError::Refused };
-        response.error.map_or(Ok(()), |error| Err(kind(format!("at node {through}: {error}"))))
+        response.error.map_or(Ok(()), |error| Err(kind(format!("at another node: {error}"))))
     }
 }

@@ -214,7 +214,8 @@ impl NodeService for NodePeerService {
             return Err(Status::permission_denied("a peer may not propose this command"));
         }
         let at = self.local.request_handler.controller_task.proposal_time::<TokioRuntime>().await;
-        let proposal = Proposal { by: format!("node {caller}"), ..Proposal::by_controller(at, command) };
+        let by = format!("node {}", self.raft().state().node_name(caller));
+        let proposal = Proposal { by, ..Proposal::by_controller(at, command) };
         let applied =
             self.raft().propose(&proposal).await.map_err(|error| Status::unavailable(error.to_string()))?;
         let refusal = applied.result.err().map(|refusal| refusal.to_string());

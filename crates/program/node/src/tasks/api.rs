@@ -395,10 +395,12 @@ impl ApiBackend for NodeBackend {
             &self.shared.node.peers,
             node,
         );
+        let name = self.shared.node.raft.state().node_name(node);
+        let text = |error: TransferError| error.to_string().replacen(&format!("node {node}"), &name, 1);
         transfer.await.map_err(|error| match error {
             TransferError::NotLeader { leader } => self.not_leader(leader),
-            TransferError::NotVoter(_) => ApiError::new(ErrorReason::UnknownNode, error.to_string()),
-            other => ApiError::new(ErrorReason::Unavailable, other.to_string()),
+            TransferError::NotVoter(_) => ApiError::new(ErrorReason::UnknownNode, text(error)),
+            other => ApiError::new(ErrorReason::Unavailable, text(other)),
         })
     }
 

@@ -27,7 +27,7 @@ impl Abort {
 pub(super) struct AbortMonitor {
     drill: DrillId,
     /// The runner's identity towards the cluster.
-    me: String,
+    me: Vec<String>,
     ip: FloatingIpName,
     /// How long a problem is tolerated: long enough for an election, and for the new leader to get reports from all nodes.
     grace_period: Duration,
@@ -44,7 +44,7 @@ impl AbortMonitor {
     /// Creates a monitor. Nodes and upstreams that are healthy in `before` must stay healthy.
     pub(super) fn new(
         drill: DrillId,
-        me: String,
+        me: Vec<String>,
         ip: FloatingIpName,
         timing: &Timing,
         before: &LiveStatus,
@@ -139,7 +139,7 @@ impl AbortMonitor {
             };
             return Err(Abort::because(format!("{by} requested a stop{reason}")));
         }
-        match status.paused_by.as_ref().filter(|by| **by != self.me) {
+        match status.paused_by.as_ref().filter(|by| !self.me.contains(by)) {
             Some(by) => Err(Abort::because(format!("{by} paused automatic moves"))),
             None => Ok(()),
         }

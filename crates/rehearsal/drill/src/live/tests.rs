@@ -27,7 +27,7 @@ const THERE: &str = "[[step]]\ndo.switchover = { to = \"other-site\" }\n\
 async fn drill(fake: &FakeLiveCluster, scenario: &Scenario) -> LiveDrillResult {
     let spec = spec();
     let ip = spec.floating_ips[0].clone();
-    let drill_context = DrillContext { drill: DRILL, me: ME.to_owned(), spec, ip };
+    let drill_context = DrillContext { drill: DRILL, me: vec![ME.to_owned()], spec, ip };
     run(scenario, &drill_context, fake, fake, &mut |_| {}).await
 }
 
@@ -72,7 +72,7 @@ async fn an_address_that_was_moved_away_is_moved_back() {
     let mut phases = Vec::new();
     let spec = spec();
     let ip = spec.floating_ips[0].clone();
-    let drill_context = DrillContext { drill: DRILL, me: ME.to_owned(), spec, ip };
+    let drill_context = DrillContext { drill: DRILL, me: vec![ME.to_owned()], spec, ip };
     let there = scenario(THERE);
     let done = run(&there, &drill_context, &fake, &fake, &mut |progress| phases.push(progress.phase)).await;
     assert_eq!(done.outcome, DrillOutcome::Passed, "{:?}", done.report.broken);

@@ -25,6 +25,8 @@ pub struct QuorumLossText {
     /// The effect on users.
     pub headline: String,
     pub problem: ProblemText,
+    /// The addresses that nobody serves.
+    pub unserved: Vec<FloatingIpName>,
     /// Whether a node still gets a lease, so that the others must have a quorum.
     pub is_only_cut_off: bool,
 }
@@ -66,7 +68,7 @@ impl QuorumLoss {
     pub fn text(&self, state: &State) -> QuorumLossText {
         let name = |node: NodeId| state.node_name(node);
         let ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
-        let fates: Vec<_> = ips.map(|ip| (address(state, &ip.name), self.fate(state, ip))).collect();
+        let fates: Vec<_> = ips.clone().map(|ip| (address(state, &ip.name), self.fate(state, ip))).collect();
         let down: Vec<_> = fates.iter().filter(|(_, fate)| *fate == Fate::Down).map(|(ip, _)| ip).collect();
         let is_only_cut_off = fates.iter().any(|(_, fate)| matches!(fate, Fate::Leased(_)));
         let mut consequences: Vec<_> = fates
@@ -115,6 +117,8 @@ impl QuorumLoss {
         };
         let problem =
             ProblemText { title, effect: format!("{headline}."), remedy: remedy.to_owned(), consequences };
-        QuorumLossText { headline, problem, is_only_cut_off }
+        let unserved =
+            ips.filter(|ip| self.fate(state, ip) == Fate::Down).map(|ip| ip.name.clone()).collect();
+        QuorumLossText { headline, problem, unserved, is_only_cut_off }
     }
 }

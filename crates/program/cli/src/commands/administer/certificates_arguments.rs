@@ -51,8 +51,8 @@ pub struct RenewArguments {
     /// Renew only the certificates of these nodes and users
     #[arg(value_name = "NAME")]
     pub names: Vec<String>,
-    /// Cluster folder created by `twinsite init`
-    #[arg(long, value_name = "FOLDER", default_value = "meet")]
+    /// Cluster folder created by `twinsite init` [default: meet, or else the only one in the current directory]
+    #[arg(long, value_name = "FOLDER", default_value_os_t = crate::bootstrap::default_folder(), hide_default_value = true)]
     pub folder: PathBuf,
 }
 
@@ -110,7 +110,7 @@ pub struct CertifyArguments {
     /// Role that sets the certificate's permissions
     #[arg(long, value_name = "viewer|operator|admin")]
     pub role: Role,
-    /// Cluster folder created by `twinsite init`
-    #[arg(long, value_name = "FOLDER", default_value = "meet")]
+    /// Cluster folder created by `twinsite init` [default: meet, or else the only one in the current directory]
+    #[arg(long, value_name = "FOLDER", default_value_os_t = crate::bootstrap::default_folder(), hide_default_value = true)]
     pub folder: PathBuf,
 }

@@ -100,7 +100,7 @@ async fn deliver_files(
             super::bootstrap::copy_command(&folder.host(&node.name), node.peer.ip())
         ))?;
     }
-    output::line("If the hosts use `twinsite render firewall`, load its output again on each of them.")?;
+    output::line("If the hosts use the firewall, run `systemctl reload twinsite-firewall` on each of them.")?;
     Ok(Exit::Done)
 }
 
@@ -123,28 +123,22 @@ pub(super) async fn add_at_site(
             )));
         }
         None => {
-            // The files of a removed host outlast it, and fit only its address.
-            let is_free =
-                |name: &NodeName| folder.former_node(name).is_none_or(|former| former.peer.ip() == address);
-            let new = sibling(&known, site, client.next_node_id().await?, address, is_free)?;
+            let new = sibling(&known, site, client.next_node_id().await?, address)?;
             let new = NodeSpec { provider_server: arguments.server.clone(), ..new };
             put_node(&client, &new).await?;
             output::line(&format!("{} has the id {}", new.name, new.id))?;
             new
         }
     };
-    prepare_host(&folder, &client, &new, address).await?;
+    // The files of a removed host outlast it, and go with its name.
+    let former_ip = folder.former_node(&new.name).map_or(address, |former| former.peer.ip());
+    move_redis_server(&client, &new, former_ip).await?;
+    prepare_host(&folder, &client, &new, former_ip).await?;
     deliver_files(&folder, &new, arguments.listen, arguments.patience).await
 }
 
 /// Returns a new node with the next free name of a site, and the kind and ports of another node.
-fn sibling(
-    spec: &ClusterSpec,
-    site: &SiteName,
-    id: NodeId,
-    address: IpAddr,
-    is_free: impl Fn(&NodeName) -> bool,
-) -> Result<NodeSpec, CliError> {
+fn sibling(spec: &ClusterSpec, site: &SiteName, id: NodeId, address: IpAddr) -> Result<NodeSpec, CliError> {
     let Some(is_witness) = spec.site(site).map(|site| site.witness) else {
         let known: Vec<_> = spec.sites.iter().map(|site| site.name.as_str()).collect();
         return Err(CliError::Usage(format!(
@@ -153,7 +147,7 @@ fn sibling(
         )));
     };
     let mut names = (1..=u16::MAX).filter_map(|number| NodeName::new(format!("{site}-{number}")).ok());
-    let name = names.find(|name| spec.node_named(name).is_none() && is_free(name));
+    let name = names.find(|name| spec.node_named(name).is_none());
     let model = spec
         .nodes
         .iter()
@@ -176,7 +170,7 @@ async fn remove_former(client: &Client, former: &NodeSpec, yes: bool) -> Result<
     if is_heard && !yes {
         return Err(CliError::Refused(format!(
             "{0} responds, so its host is still running: stop it first (`systemctl disable --now \
-             twinsite-node twinsite-guardian` on that host), or use --yes",
+             twinsite-node twinsite-guardian twinsite-redis-endpoint` on that host), or use --yes",
             former.name
         )));
     }

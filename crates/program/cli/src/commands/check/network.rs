@@ -208,7 +208,7 @@ fn port_targets(loaded: &HostConfig) -> Vec<PortTarget> {
         .collect();
     if loaded.me.kind.serves() {
         let upstream = |upstream: &twinsite_model::spec::UpstreamSpec| PortTarget {
-            what: format!("meeting instance {}", upstream.name),
+            what: format!("upstream {}", upstream.name),
             address: upstream.address.parse().map_or_else(|_| upstream.address.clone(), dial),
             node: None,
             is_api: false,
@@ -237,7 +237,7 @@ fn port_targets(loaded: &HostConfig) -> Vec<PortTarget> {
         }));
         let other = loaded.spec.redis.url.as_deref().and_then(host_and_port);
         places.extend(other.map(|address| PortTarget {
-            what: "Redis of the meeting servers".to_owned(),
+            what: "Redis of the upstreams".to_owned(),
             address,
             node: None,
             is_api: false,

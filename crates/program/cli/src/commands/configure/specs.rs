@@ -73,6 +73,8 @@ async fn history(arguments: &QueryArguments) -> Result<Exit, CliError> {
             let more = changed.len().saturating_sub(1);
             let what = if more == 0 { first } else { format!("{first} and {more} more") };
             row.extend([format!("{} ago", ago(former.until_ms)), former.replaced_by.clone(), what]);
+        } else {
+            row.extend(["-", "-", "the oldest that the cluster keeps"].map(str::to_owned));
         }
         table.add_row(row);
     }

@@ -38,6 +38,7 @@ pub(super) fn problem_json(problem: &v1::Problem) -> Value {
         "remedy": problem.remedy,
         "consequences": problem.consequences,
         "floating_ip": (!problem.floating_ip.is_empty()).then_some(&problem.floating_ip),
+        "unserved": problem.unserved,
         "alarms": problem.alarms,
     })
 }

@@ -33,7 +33,7 @@ impl NodeSurvey {
             .ok_or_else(|| CliError::Unreachable(format!("no node answers; {}", silent.join("; "))))
     }
 
-    fn of(answers: Vec<(SocketAddr, v1::GetStateResponse)>) -> Option<Self> {
+    pub(super) fn of(answers: Vec<(SocketAddr, v1::GetStateResponse)>) -> Option<Self> {
         let (addresses, views): (Vec<_>, Vec<NodeView>) =
             answers.into_iter().map(|(at, it)| (at, it.into())).unzip();
         let (newest, _) = addresses.into_iter().zip(&views).max_by_key(|(_, view)| view.recency())?;
@@ -47,6 +47,15 @@ impl NodeSurvey {
 
     /// Returns a notice with the age of the data, the known causes, the missing voters and the remedy, one line each.
     pub(crate) fn notice(&self) -> String {
+        self.notice_with(true)
+    }
+
+    /// Returns the notice for a screen that shows the nodes' problems, which have the missing voters and the remedy.
+    pub(super) fn notice_below_problems(&self) -> String {
+        self.notice_with(ClusterView::of(&self.views).is_none_or(|view| view.problems().is_empty()))
+    }
+
+    fn notice_with(&self, has_remedy: bool) -> String {
         let Some(view) = ClusterView::of(&self.views) else { return "NO QUORUM".to_owned() };
         let answer = view.newest;
         let node = answer.health.as_ref().map_or("", |health| &health.node_name);
@@ -67,7 +76,7 @@ impl NodeSurvey {
                  cluster needs `bootstrap = true` in the node.toml of one of them"
                     .to_owned(),
             );
-        } else if !self.has_quorum() && !missing.is_empty() {
+        } else if has_remedy && !self.has_quorum() && !missing.is_empty() {
             let needed = all / 2 + 1;
             let there = all - missing.len();
             lines.push(format!(

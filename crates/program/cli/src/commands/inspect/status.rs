@@ -83,12 +83,12 @@ async fn fetch_views(client: &Client, local: bool) -> Result<(Vec<NodeView>, Opt
         Some(Err(survey)) => survey,
         Some(Ok(Err(_))) | None => NodeSurvey::take(client).await?,
     };
-    let notice = (!local || !survey.has_quorum()).then(|| survey.notice());
+    let notice = (!local || !survey.has_quorum()).then(|| survey.notice_below_problems());
     Ok((survey.views, notice))
 }
 
 /// The data that `status` prints.
-struct StatusScreen<'a> {
+pub(super) struct StatusScreen<'a> {
     view: ClusterView<'a>,
     state: &'a v1::State,
     health: &'a v1::ClusterHealth,
@@ -103,7 +103,7 @@ struct StatusScreen<'a> {
 }
 
 impl<'a> StatusScreen<'a> {
-    fn of(views: &'a [NodeView], notice: Option<String>) -> Option<Self> {
+    pub(super) fn of(views: &'a [NodeView], notice: Option<String>) -> Option<Self> {
         let view = ClusterView::of(views)?;
         Some(Self {
             state: view.state,
@@ -230,7 +230,7 @@ impl<'a> StatusScreen<'a> {
         self.view.truth(ip).cloned().unwrap_or_default()
     }
 
-    fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         let mut text = problem_text::summary(self.health);
         text.extend(self.notice.iter().map(|notice| format!("{notice}\n")));
         let leader = if self.health.leader_name.is_empty() || !self.view.newest.has_quorum {
@@ -344,7 +344,9 @@ impl<'a> StatusScreen<'a> {
         if truth.segment_only {
             text.push_str(&format!("  note       {SEGMENT_ONLY}\n"));
         }
-        text.push_str(&provider_text(&truth.provider));
+        text.push_str(&provider_text(&truth.provider, |line| {
+            self.view.without_known_reason(line).to_owned()
+        }));
         for unable in &truth.unable {
             let line = format!("{} could not serve it: {}", unable.node_name, unable.why);
             text.push_str(&format!("  UNABLE     {}\n", self.view.without_known_reason(&line)));
@@ -432,8 +434,8 @@ impl<'a> StatusScreen<'a> {
     }
 }
 
-/// Formats the newest routing, and the nodes that failed to move the address.
-fn provider_text(sights: &[v1::ProviderSight]) -> String {
+/// Formats the newest routing, and the nodes that failed to move the address. `shorten` omits a known reason.
+fn provider_text(sights: &[v1::ProviderSight], shorten: impl Fn(&str) -> String) -> String {
     let mut text = String::new();
     let known = sights.iter().filter(|sight| sight.answered || sight.age_ms.is_some());
     if let Some(sight) = known.min_by_key(|sight| sight.age_ms) {
@@ -444,7 +446,8 @@ fn provider_text(sights: &[v1::ProviderSight]) -> String {
         text.push_str(&format!("  provider   routes it to {to}{busy}, seen by {by}{age}\n"));
     }
     for sight in sights.iter().filter(|sight| !sight.trouble.is_empty()) {
-        text.push_str(&format!("  PROVIDER   {} could not move it: {}\n", sight.asked_by, sight.trouble));
+        let line = format!("{} could not move it: {}", sight.asked_by, sight.trouble);
+        text.push_str(&format!("  PROVIDER   {}\n", shorten(&line)));
     }
     text
 }
@@ -503,9 +506,9 @@ mod tests {
             sight("sbg-1", None, "the key has ended"),
         ];
         assert_eq!(
-            provider_text(&all),
+            provider_text(&all, str::to_owned),
             "  provider   routes it to gra-1, seen by wit-1 12 s ago\n  PROVIDER   sbg-1 could not move it: the key has ended\n"
         );
-        assert_eq!(provider_text(&[]), "");
+        assert_eq!(provider_text(&[], str::to_owned), "");
     }
 }

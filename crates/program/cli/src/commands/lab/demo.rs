@@ -1,5 +1,6 @@
 //! `twinsite demo`: runs a whole cluster on this machine, to explore and to break on purpose.
 
+use super::stalls::{is_machine_busy, next_stall};
 use crate::commands::arguments::DemoArguments;
 use crate::commands::inspect::console;
 use crate::error::{CliError, Exit};
@@ -9,18 +10,21 @@ use crate::runtime::block_on;
 use crate::signals::Interrupts;
 use crate::{output, scenarios};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use twinsite_console::ConsoleServer;
 use twinsite_drill::client::DrillApi;
+use twinsite_drill::cluster_api::ClusterApi;
 use twinsite_drill::scenario::Scenario;
 use twinsite_drill::scenario::topology::{ClusterShape, Family, NetworkMode};
 use twinsite_lab::engine;
 use twinsite_lab::lab::LabNetwork;
 use twinsite_lab::process::{Cluster, ClusterOptions, Launcher};
-use twinsite_model::Profile;
+use twinsite_model::{ClusterSpec, Profile};
 
 /// Interval at which ended processes are looked for. It leaves time to watch a failover.
 const RESTART_INTERVAL: Duration = Duration::from_secs(5);
+
+const SLOWER: &str = "so the demo uses the slower timings `wan`; `--profile lan` prevents that";
 
 /// `twinsite demo`.
 pub(crate) fn run(arguments: &DemoArguments) -> Result<Exit, CliError> {
@@ -66,25 +70,40 @@ async fn run_cluster(
         let ground = if lab.is_some() { NetworkMode::Lab } else { NetworkMode::Loopback };
         engine::suits(scenario, ground, &store)?;
     }
-    let mut wanted = arguments.profile.map(Profile::from);
-    if wanted.is_none() && scenario.is_none() && is_machine_busy() {
-        anstream::eprintln!(
-            "this machine is busy, so the demo uses the slower timings `wan`; `--profile lan` prevents that"
-        );
-        wanted = Some(Profile::Wan);
-    }
-    let options = ClusterOptions {
+    let mut options = ClusterOptions {
         store,
         launcher,
         directory: arguments.directory.clone(),
-        profile: local_cluster::profile(wanted, scenario.as_ref()),
+        profile: local_cluster::profile(arguments.profile.map(Profile::from), scenario.as_ref()),
         shape: shape(arguments, scenario.as_ref()),
         lab,
     };
+    if may_slow_down(arguments) && is_machine_busy() {
+        anstream::eprintln!("this machine is busy, {SLOWER}");
+        options.profile = Profile::Wan;
+    }
     let progress = ProgressLine::new();
     let mut interrupts = Interrupts::new();
+    let start = async {
+        // A second start needs a new folder, and new hosts.
+        let may_repeat = may_slow_down(arguments) && arguments.directory.is_none() && !arguments.lab;
+        let stall = tokio::spawn(next_stall());
+        let started = LocalCluster::start(options.clone(), &progress).await;
+        let has_stalled = stall.is_finished();
+        stall.abort();
+        if started.is_ok()
+            || !may_repeat
+            || options.profile != Profile::Lan
+            || !(has_stalled || is_machine_busy())
+        {
+            return started;
+        }
+        progress.end();
+        anstream::eprintln!("this machine has stalled, {SLOWER}");
+        LocalCluster::start(ClusterOptions { profile: Profile::Wan, ..options }, &progress).await
+    };
     let mut local = tokio::select! {
-        started = LocalCluster::start(options, &progress) => started?,
+        started = start => started?,
         () = interrupts.next() => return Ok(Exit::Refused), // dropping the future stops all started processes
     };
     let (welcome, file) = (introduction(&local.cluster, &as_client, &console.url()), local.file.clone());
@@ -108,7 +127,11 @@ async fn run_or_follow(
 ) -> Result<Exit, CliError> {
     let LocalCluster { cluster, api, .. } = local;
     let Some(scenario) = scenario else {
-        return follow(cluster, api, progress, welcome).await;
+        let watches = may_slow_down(arguments) && cluster.layout().spec().profile == Profile::Lan;
+        return tokio::select! {
+            outcome = follow(cluster, api, progress, welcome) => outcome,
+            Err(error) = slow_down_after_stall(api), if watches => Err(error),
+        };
     };
     let options = engine::DrillOptions { runs: arguments.runs, ..engine::DrillOptions::default() };
     let mut on_progress = |at: engine::DrillProgress| {
@@ -123,6 +146,21 @@ async fn run_or_follow(
         report.write_text(&mut anstream::stdout()).map_err(CliError::Output)?;
     }
     Ok(report.verdict.into())
+}
+
+const fn may_slow_down(arguments: &DemoArguments) -> bool {
+    arguments.profile.is_none() && arguments.scenario.is_none()
+}
+
+/// Changes the running cluster to the timings `wan` when the machine has stalled.
+async fn slow_down_after_stall(api: &DrillApi) -> Result<(), CliError> {
+    next_stall().await;
+    let change = async || api.apply(&ClusterSpec { profile: Profile::Wan, ..api.spec().await? }).await;
+    // The stall may have cost the leader.
+    while change().await.is_err() {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    output::line(&format!("this machine has stalled, {SLOWER}"))
 }
 
 /// Prints suggested commands, then every change. Restarts the processes that end, as a service manager would.
@@ -150,23 +188,6 @@ async fn follow(
             }
         }
     }
-}
-
-/// Whether a thread that never sleeps gets less than a quarter of a processor. Nodes would then lose their leases
-/// with the timings `lan`.
-fn is_machine_busy() -> bool {
-    const SAMPLE: Duration = Duration::from_millis(200);
-    const GAP_MIN: Duration = Duration::from_millis(1);
-    let began = Instant::now();
-    let (mut last, mut waited) = (began, Duration::ZERO);
-    while last - began < SAMPLE {
-        let now = Instant::now();
-        if now - last >= GAP_MIN {
-            waited += now - last;
-        }
-        last = now;
-    }
-    waited * 4 > (last - began) * 3
 }
 
 /// Returns the welcome text. `as_client` is the prefix that runs a command where the cluster is reachable.

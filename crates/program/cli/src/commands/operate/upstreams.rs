@@ -33,9 +33,12 @@ async fn drain(arguments: &DrainArguments, draining: bool) -> Result<Exit, CliEr
     let timeout = arguments.deadline.map(|deadline| deadline.0);
     let revision = client.set_drain(&arguments.upstream, draining, timeout).await?;
     let text = if draining {
-        format!("{} drains: live rooms stay, and new rooms go to other instances", arguments.upstream)
+        format!(
+            "{} drains: it keeps its present clients, and new ones go to other upstreams",
+            arguments.upstream
+        )
     } else {
-        format!("{} takes new rooms again", arguments.upstream)
+        format!("{} takes new clients again", arguments.upstream)
     };
     done(&arguments.client, revision, &text)
 }

@@ -14,9 +14,9 @@ pub enum RenderCommand {
     ConfigJs(RenderHostArguments),
     /// Generate nftables rules for a node's or instance's host that close the cluster's internal ports to outsiders
     #[command(after_help = "Examples:
-  twinsite render firewall gra-1 | nft -f -
+  twinsite render firewall | nft -f -      (on a host; the unit twinsite-firewall does this at boot)
   twinsite render firewall gra-meet-1 --output /etc/nftables.d")]
-    Firewall(RenderHostArguments),
+    Firewall(FirewallArguments),
     /// Generate systemd units for a node and its guardian, or for an instance
     #[command(after_help = "Examples:
   twinsite render systemd gra-1 --config /etc/twinsite/node.toml --output /etc/systemd/system
@@ -33,6 +33,16 @@ pub enum RenderCommand {
 pub struct RenderHostArguments {
     /// Name of the node or instance in cluster.toml
     pub name: String,
+    /// Input and output options
+    #[command(flatten)]
+    pub source: RenderArguments,
+}
+
+/// Arguments of `render firewall`.
+#[derive(Debug, Args)]
+pub struct FirewallArguments {
+    /// Name of the node or instance in cluster.toml [default: the node of this host]
+    pub name: Option<String>,
     /// Input and output options
     #[command(flatten)]
     pub source: RenderArguments,
@@ -58,7 +68,8 @@ impl RenderCommand {
     /// Returns the input and output options.
     pub const fn source(&self) -> &RenderArguments {
         match self {
-            Self::ConfigJs(of) | Self::Firewall(of) | Self::Systemd(of) => &of.source,
+            Self::ConfigJs(of) | Self::Systemd(of) => &of.source,
+            Self::Firewall(of) => &of.source,
             Self::Prometheus(source) => source,
         }
     }

@@ -113,3 +113,17 @@ fn a_firewall_names_its_include_line_and_the_redis_port() {
     assert!(text.contains(&format!("#   include \"{}\"\n", path.display())), "{text}");
     assert!(text.contains("tcp dport 6380 accept"), "{text}");
 }
+
+#[test]
+fn a_firewall_closes_every_internal_port_of_its_host() {
+    let mut known = known(true);
+    let node = known.spec.node_named(&known.local_name().unwrap().parse().unwrap()).unwrap().clone();
+    let address = (node.peer.ip(), 6_380).into();
+    known.spec.redis.servers =
+        vec![twinsite_model::spec::RedisServerSpec { node: node.name.clone(), address }];
+    known.spec.upstreams[0].address = format!("{}:3443", node.peer.ip());
+    let text = firewall::render(&known, &known.host(node.name.as_str()).unwrap()).unwrap().text;
+    let closed = text.lines().filter(|line| line.contains("@nodes4") && line.ends_with("drop"));
+    let ports: Vec<_> = closed.filter_map(|line| line.split_whitespace().nth(2)).collect();
+    assert_eq!(ports, ["7100", "7102", "6380", "3443"], "{text}");
+}

@@ -3,7 +3,7 @@
 use crate::tasks::shared::NodeShared;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_api::convert::headline_to_pb;
+use twinsite_api::convert::{headline_to_pb, quorum_loss_to_pb};
 use twinsite_api::v1;
 use twinsite_cluster_tasks::{ControllerHandle, NodeRuntime, timing};
 use twinsite_consensus::TokioRuntime;
@@ -30,11 +30,11 @@ pub(crate) async fn of_leader(shared: &NodeShared) -> Option<v1::Headline> {
     let state = shared.node.raft.state();
     let summary = summary(&shared.node.controller_task, Arc::clone(&state)).await?;
     let has_quorum = shared.node.quorum.is_known::<TokioRuntime>(&timing(&shared.node.raft));
-    Some(if has_quorum { headline_to_pb(&state, &summary) } else { critical(&quorum_loss(shared, &state)) })
-}
-
-pub(super) fn critical(loss: &QuorumLossText) -> v1::Headline {
-    v1::Headline { severity: v1::Severity::Critical.into(), text: loss.headline.clone() }
+    Some(if has_quorum {
+        headline_to_pb(&state, &summary)
+    } else {
+        quorum_loss_to_pb(&quorum_loss(shared, &state)).0
+    })
 }
 
 /// Returns what follows from a lost quorum, by this node's own observations.

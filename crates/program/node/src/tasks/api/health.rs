@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
-use twinsite_api::convert::{headline_to_pb, problem_to_pb, problems_to_pb};
+use twinsite_api::convert::{headline_to_pb, problems_to_pb, quorum_loss_to_pb};
 use twinsite_api::{ApiBackend, service_names, v1};
 use twinsite_cluster_tasks::record_success;
 use twinsite_consensus::MemberRole;
@@ -55,10 +55,10 @@ impl NodeBackend {
         let isolation = self.shared.readiness.get().err().filter(|why| !why.is_empty() && !self.quorum().0);
         let mut health = reported_health(&state, &reports, summary.as_ref(), &alarms);
         if !self.quorum().0 {
-            let loss = headline::quorum_loss(&self.shared, &state);
-            health.headline = Some(headline::critical(&loss));
+            let (headline, problem) = quorum_loss_to_pb(&headline::quorum_loss(&self.shared, &state));
+            health.headline = Some(headline);
             // A node that has joined no cluster knows no voters.
-            health.problems = Vec::from_iter((!voters.is_empty()).then(|| problem_to_pb(loss.problem, true)));
+            health.problems = Vec::from_iter((!voters.is_empty()).then_some(problem));
         }
         v1::ClusterHealth {
             node: self.shared.node.me.0,

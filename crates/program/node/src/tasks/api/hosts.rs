@@ -182,7 +182,7 @@ fn missing_vote(shared: &NodeShared, spec: &ClusterSpec) -> Option<String> {
     (spec.node(shared.node.me)?.kind.votes() && !voters.contains(&shared.node.me) && !missing.is_empty())
         .then(|| {
             format!(
-                "has no vote yet, and does not reach {}; load `twinsite render firewall` again there",
+                "has no vote yet, and does not reach {}; run `systemctl reload twinsite-firewall` there, or open the `peer` port",
                 missing.join(", ")
             )
         })

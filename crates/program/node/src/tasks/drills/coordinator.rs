@@ -75,7 +75,7 @@ impl DrillCoordinator {
         request: RequestId,
         action: OperatorAction,
     ) -> Result<OperatorAnswer, ApiError> {
-        let by = format!("node {runner}");
+        let by = format!("node {}", self.raft.state().node_name(runner));
         let request = OperatorRequest {
             by,
             request: Some(request),

@@ -288,7 +288,12 @@ async fn execute_drill(
     let PreparedDrill { scenario, spec, ip, api, .. } = prepared;
     let port = ip.probe_port().unwrap_or(80);
     let probes = HttpProbes::start(dial.resolve(SocketAddr::new(ip.address, port)));
-    let drill_context = DrillContext { drill, me: format!("node {}", shared.node.me), spec, ip };
+    let drill_context = DrillContext {
+        drill,
+        me: [shared.name.to_string(), shared.node.me.to_string()].map(|me| format!("node {me}")).into(),
+        spec,
+        ip,
+    };
     let listener = messages.clone();
     let mut listen = move |progress: LiveDrillProgress| {
         let progress = progress_to_pb(progress);

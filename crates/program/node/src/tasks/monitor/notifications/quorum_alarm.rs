@@ -67,7 +67,7 @@ mod tests {
     fn loss(is_only_cut_off: bool) -> QuorumLossText {
         let text = || "DOWN".to_owned();
         let problem = ProblemText { title: text(), effect: text(), remedy: text(), consequences: Vec::new() };
-        QuorumLossText { headline: text(), problem, is_only_cut_off }
+        QuorumLossText { headline: text(), problem, unserved: Vec::new(), is_only_cut_off }
     }
 
     #[test]

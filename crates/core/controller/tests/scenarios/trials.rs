@@ -1,0 +1,82 @@
+//! The cluster undoes a change on trial only if that change makes the service fail.
+
+use crate::cluster::{Cluster, GRA_1, GRA_2};
+use std::time::Duration;
+use twinsite_controller::OperatorAction;
+use twinsite_model::{ClusterSpec, Command, Profile, TrialOutcome};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn spec(cluster: &Cluster) -> ClusterSpec {
+    ClusterSpec::clone(cluster.core.state.spec.as_ref().unwrap())
+}
+
+fn with_port(mut spec: ClusterSpec, port: &str) -> ClusterSpec {
+    spec.upstreams.iter_mut().for_each(|it| it.address = format!("{}:{port}", &it.address[..9]));
+    spec
+}
+
+/// Returns a cluster in which a change is on trial for a minute, and the specification before it.
+fn on_trial(change: impl FnOnce(ClusterSpec) -> ClusterSpec) -> (Cluster, ClusterSpec) {
+    let mut cluster = Cluster::new(|spec| spec.profile = Profile::Wan);
+    cluster.time_step = Duration::from_millis(25);
+    cluster.run(10 * SECOND);
+    let former = spec(&cluster);
+    let command = Command::TrySpec { spec: change(former.clone()).into(), duration: 60 * SECOND };
+    cluster.request(OperatorAction::Propose(command)).unwrap();
+    (cluster, former)
+}
+
+fn outcome(cluster: &Cluster) -> Option<&TrialOutcome> {
+    cluster.core.state.trial.as_ref()?.outcome.as_ref()
+}
+
+fn fail_all_upstreams(cluster: &mut Cluster) {
+    cluster.fail_upstreams("gra");
+    cluster.fail_upstreams("sbg");
+}
+
+#[test]
+fn a_bad_change_is_undone_once_also_by_the_next_leader() {
+    let (mut cluster, former) = on_trial(|spec| with_port(spec, "3444"));
+    fail_all_upstreams(&mut cluster);
+    cluster.run(3 * SECOND);
+    cluster.elect();
+    cluster.run_until_within("the rollback", 20 * SECOND, |it| outcome(it).is_some());
+    let revision = cluster.core.state.spec_revision;
+    // The upstreams stay dead, which must not bring the bad change back.
+    cluster.run(90 * SECOND);
+    assert_eq!((spec(&cluster), cluster.core.state.spec_revision), (former, revision));
+}
+
+#[test]
+fn a_good_change_stays_through_a_lost_site_and_an_election() {
+    let (mut cluster, former) = on_trial(|spec| with_port(spec, "3444"));
+    cluster.run(5 * SECOND);
+    cluster.silent.extend([GRA_1, GRA_2]);
+    cluster.fail_upstreams("gra");
+    cluster.elect();
+    cluster.run(70 * SECOND);
+    assert_eq!((spec(&cluster), outcome(&cluster)), (with_port(former, "3444"), Some(&TrialOutcome::Kept)));
+}
+
+#[test]
+fn a_failure_that_the_change_cannot_cause_undoes_nothing() {
+    let (mut cluster, _) = on_trial(|mut spec| {
+        spec.routes.remove(1);
+        spec
+    });
+    fail_all_upstreams(&mut cluster);
+    cluster.run(70 * SECOND);
+    assert_eq!(outcome(&cluster), Some(&TrialOutcome::Kept));
+}
+
+#[test]
+fn a_later_change_is_never_undone() {
+    let (mut cluster, former) = on_trial(|spec| with_port(spec, "3444"));
+    let later = with_port(former, "3445");
+    cluster.request(OperatorAction::Propose(Command::ApplySpec { spec: later.clone().into() })).unwrap();
+    fail_all_upstreams(&mut cluster);
+    cluster.run(70 * SECOND);
+    assert_eq!((spec(&cluster), outcome(&cluster)), (later, Some(&TrialOutcome::Superseded)));
+}
