@@ -124,6 +124,8 @@ struct Outgoing {
     received_bytes: u64,
     /// The part of `received_bytes` that the other end has been told of.
     acknowledged_bytes: u64,
+    /// Time since which each message has left packets in the queue.
+    congested_since: Option<BootTime>,
 }
 
 impl Outgoing {
@@ -146,9 +148,11 @@ impl Outbox {
         self.changed.notify_one();
     }
 
-    /// Whether a message has been on its way for this long.
+    /// Whether a message has been on its way for this long, or packets have waited for the link. Senders then repeat
+    /// their segments, which shows no fault.
     pub(super) fn is_late(&self, now: BootTime, time: Duration) -> bool {
-        self.content.lock().window.oldest().is_some_and(|sent_at| now.since(sent_at) > time)
+        let content = self.content.lock();
+        content.window.oldest().into_iter().chain(content.congested_since).any(|at| now.since(at) > time)
     }
 
     /// Records the acknowledgement in a message of the other end, and the size of its packets.
@@ -169,7 +173,7 @@ impl Outbox {
 
     /// Returns the next message. Small packets come first, and large ones only as far as the window allows.
     pub(super) fn take(&self, now: BootTime) -> RelayMessage {
-        let Outgoing { message, packets: queue, window, received_bytes, acknowledged_bytes } =
+        let Outgoing { message, packets: queue, window, received_bytes, acknowledged_bytes, congested_since } =
             &mut *self.content.lock();
         let (mut packets, mut large_bytes) = (Vec::new(), 0);
         let mut send = |window: &mut Window, packet: Vec<u8>| {
@@ -189,6 +193,7 @@ impl Outbox {
             send(window, packet);
         }
         window.end_message(now);
+        *congested_since = congested_since.or(Some(now)).filter(|_| queue.has_small() || queue.has_large());
         *acknowledged_bytes = *received_bytes;
         RelayMessage { packets, received_bytes: Some(*received_bytes), ..std::mem::take(message) }
     }

@@ -59,3 +59,21 @@ fn an_older_version_that_acknowledges_nothing_gets_all_packets() {
     }
     assert!(!outbox.is_late(now + 10 * HEARTBEAT, HEARTBEAT));
 }
+
+#[test]
+fn a_link_that_cannot_keep_up_is_late_although_each_message_is_prompt() {
+    let (sender, receiver) = (Outbox::default(), Outbox::default());
+    let mut lateness = Vec::new();
+    for step in 0..300 {
+        let now = BootTime(10 * step * MILLISECOND);
+        (0..if step < 150 { 500 } else { 0 }).for_each(|port| sender.push(flow(port), vec![0; 1_280]));
+        while step >= 150 && sender.content.lock().is_due() {
+            receiver.acknowledge(&sender.take(now), now);
+            sender.acknowledge(&receiver.take(now), now);
+        }
+        receiver.acknowledge(&sender.take(now), now);
+        sender.acknowledge(&receiver.take(now), now);
+        lateness.push(sender.is_late(now, 1_000 * MILLISECOND));
+    }
+    assert_eq!([lateness[50], lateness[149], lateness[299]], [false, true, false]);
+}
