@@ -99,6 +99,21 @@ pub(crate) fn failed_probes(wanted: &ClusterSpec, checks: &[v1::HostCheck]) -> V
     upstreams.chain(peers).collect()
 }
 
+/// Returns a line for each port that a floating IP would lose. No probe misses such a port, so a trial cannot notice it.
+pub(crate) fn removed_ports(state: &State, wanted: &ClusterSpec) -> Vec<String> {
+    let pairs = state
+        .spec
+        .iter()
+        .flat_map(|spec| &spec.floating_ips)
+        .filter_map(|ip| Some((ip, wanted.floating_ip(&ip.name)?)));
+    let removed = pairs.flat_map(|(ip, new)| {
+        ip.ports.iter().filter(|port| !new.ports.contains(port)).map(move |port| (ip, port))
+    });
+    removed
+        .map(|(ip, port)| format!("port {port} of {} closes, and its clients get no connection", ip.name))
+        .collect()
+}
+
 /// Returns the routes that have a healthy upstream now, and would have none that works.
 pub(crate) fn broken_routes(state: &State, wanted: &ClusterSpec, checks: &[v1::HostCheck]) -> Vec<String> {
     let Some(now) = &state.spec else { return Vec::new() };

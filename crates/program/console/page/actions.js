@@ -88,11 +88,12 @@ const ACTIONS = {
     describe: () => "Automatic failovers start again. If their cause persists, each one interrupts all connections.",
   }),
   rollback: {
-    title: () => "Undo the last change", confirm: "Undo the change", done: "The former specification is in force.", needsAdmin: true,
+    title: () => "Undo the change", confirm: "Undo the change", done: "The former specification is in force.", needsAdmin: true,
     async preview(revision) {
-      const { earlier, spec_revision } = await call("MaintenanceService/ListSpecs", {}), former = earlier.at(-1);
-      if (String(former?.revision) !== revision) return { content: obstacle("The specification has changed again. `twinsite spec history` lists the changes.") };
+      const { earlier, spec_revision } = await call("MaintenanceService/ListSpecs", {}), former = earlier.find((it) => String(it.revision) === revision);
+      if (!former) return { content: obstacle("The cluster no longer has that specification.") };
       const { spec_json } = former, { changes = [] } = await call("MaintenanceService/CheckSpec", { spec_json, force: true });
+      if (changes.length === 0) return { content: cost("The change is undone already.") };
       return {
         content: [cost(`This restores revision ${revision}, which ${former.replaced_by} replaced.`), h("ul", {}, changes.map((change) => h("li", {}, changeText(change))))],
         run: (request_id) => call("MaintenanceService/ApplySpec", { spec_json, mutation: { request_id, expected_spec_revision: spec_revision } }),

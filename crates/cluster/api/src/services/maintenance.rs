@@ -143,6 +143,7 @@ impl MaintenanceService for Service {
         let checks = if asks_hosts { self.ask_hosts(&wanted).await } else { Vec::new() };
         let unservable = hosts::unservable(&wanted, &checks);
         warnings.extend(hosts::failed_probes(&wanted, &checks));
+        warnings.extend(hosts::removed_ports(&state, &wanted));
         let broken_routes = hosts::broken_routes(&state, &wanted, &checks);
         // Applies the command to a copy of the state, because a separate check here could diverge from the state machine.
         let command = Command::ApplySpec { spec: Arc::new(wanted) };

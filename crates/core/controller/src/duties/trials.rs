@@ -52,7 +52,7 @@ impl TrialJudge {
 
 /// The first certificate is no failure while its order runs.
 fn is_failure(problem: &Problem) -> bool {
-    let Cause::Change { effects, .. } = &problem.cause else { return false };
+    let Cause::Change { effects, later_changes: 0 } = &problem.cause else { return false };
     let is_ordering = effects[..] == [Cause::NoCertificate { has_failed: false }];
     problem.is_critical && !is_ordering
 }

@@ -33,9 +33,11 @@ pub struct Problem {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Cause {
-    /// The last change of the specification came shortly before these causes, and can explain them.
+    /// A change of the specification came shortly before these causes, and can explain them.
     Change {
         effects: Vec<Cause>,
+        /// Number of changes since that one.
+        later_changes: usize,
     },
     Paused,
     /// These nodes do not report.
@@ -278,8 +280,8 @@ fn repair(view: &View<'_>, cause: &Cause, unserved: Option<&FloatingIpName>) -> 
     match cause {
         Cause::Paused => Some(Repair::Resume),
         Cause::Alarm(Alarm::BreakerOpen { .. }) => Some(Repair::ResetBreaker),
-        Cause::Change { .. } => {
-            let former = view.state.earlier_specs.back()?;
+        Cause::Change { later_changes, .. } => {
+            let former = view.state.earlier_specs.iter().nth_back(*later_changes)?;
             let has_all = view.spec.nodes.iter().all(|node| former.spec.node(node.id).is_some());
             (has_all && former.spec.nodes.len() == view.spec.nodes.len())
                 .then_some(Repair::Rollback(former.revision))
@@ -300,7 +302,7 @@ impl Cause {
     /// Returns the cause itself, or the first effect of a change.
     pub fn direct(&self) -> &Self {
         match self {
-            Self::Change { effects } => effects.first().unwrap_or(self),
+            Self::Change { effects, .. } => effects.first().unwrap_or(self),
             _ => self,
         }
     }

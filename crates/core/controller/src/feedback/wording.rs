@@ -77,7 +77,7 @@ impl Summary {
             (_, None) => "An unhealthy upstream gets no new clients.".to_owned(),
         };
         let causes = match &problem.cause {
-            Cause::Change { effects } => &effects[..],
+            Cause::Change { effects, .. } => &effects[..],
             cause => std::slice::from_ref(cause),
         };
         let effects = causes.iter().filter(|cause| **cause != problem.cause).map(|cause| cause.title(state));
@@ -85,15 +85,15 @@ impl Summary {
             .chain(problem.conditions.iter().filter_map(|alarm| follows(state, causes, alarm)))
             .collect();
         consequences.dedup();
+        let mut title = problem.cause.title(state);
+        // Without an outage, nothing else says what has begun.
+        if matches!(problem.cause, Cause::Change { .. }) && !is_down && !consequences.is_empty() {
+            title = format!("{}. {title}", consequences.remove(0));
+        }
         let more = consequences.len().saturating_sub(ITEMS_MAX);
         consequences.truncate(ITEMS_MAX);
         consequences.extend((more > 0).then(|| format!("{more} more")));
-        ProblemText {
-            title: problem.cause.title(state),
-            effect,
-            remedy: remedy(state, problem),
-            consequences,
-        }
+        ProblemText { title, effect, remedy: remedy(state, problem), consequences }
     }
 }
 
@@ -102,8 +102,8 @@ impl Cause {
     pub(crate) fn title(&self, state: &State) -> String {
         let names = |nodes: &[NodeId]| list(nodes.iter().map(|node| state.node_name(*node)));
         match self {
-            Self::Change { .. } => {
-                change(state).unwrap_or_else(|| "The specification was changed".to_owned())
+            Self::Change { later_changes, .. } => {
+                change(state, *later_changes).unwrap_or_else(|| "The specification was changed".to_owned())
             }
             Self::Paused => state.pause.as_ref().map_or_else(String::new, |pause| {
                 let reason = twinsite_diagnostics::one_line(&pause.reason);
@@ -158,6 +158,11 @@ fn remedy(state: &State, problem: &Problem) -> String {
         Cause::Change { .. } if problem.repair.is_none() => {
             "`twinsite spec history` lists the changes. Apply a file without that one."
         }
+        Cause::Change { later_changes: 1.., .. } if let Some(Repair::Rollback(revision)) = problem.repair => {
+            return format!(
+                "`twinsite spec rollback --revision {revision}` undoes that, and the changes after it."
+            );
+        }
         Cause::Change { .. } if state.running_trial().is_some() && problem.is_critical => {
             "The trial undoes that in a moment; so does `twinsite spec rollback`."
         }
@@ -205,9 +210,16 @@ fn follows(state: &State, causes: &[Cause], alarm: &Alarm) -> Option<String> {
     }
 }
 
-/// Describes the last change of the specification.
-fn change(state: &State) -> Option<String> {
-    let (former, new) = state.earlier_specs.back().zip(state.wanted_spec())?;
+/// Describes a change of the specification.
+fn change(state: &State, later_changes: usize) -> Option<String> {
+    let mut earlier = state.earlier_specs.iter().rev();
+    let new = earlier
+        .by_ref()
+        .take(later_changes)
+        .last()
+        .map(|it| &*it.spec)
+        .or(state.wanted_spec().map(AsRef::as_ref))?;
+    let former = earlier.next()?;
     let changes = diff::changes(&former.spec, new);
     let more = if changes.len() > 1 { format!(" and {} more", changes.len() - 1) } else { String::new() };
     let (by, at) = (author(&former.replaced_by), former.until.to_minute());

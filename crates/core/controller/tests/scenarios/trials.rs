@@ -2,8 +2,8 @@
 
 use crate::cluster::{Cluster, GRA_1, GRA_2};
 use std::time::Duration;
-use twinsite_controller::OperatorAction;
-use twinsite_model::{ClusterSpec, Command, Profile, TrialOutcome};
+use twinsite_controller::{OperatorAction, Repair};
+use twinsite_model::{BootTime, ClusterSpec, Command, Profile, TrialOutcome};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -64,6 +64,7 @@ fn a_good_change_stays_through_a_lost_site_and_an_election() {
 fn a_failure_that_the_change_cannot_cause_undoes_nothing() {
     let (mut cluster, _) = on_trial(|mut spec| {
         spec.routes.remove(1);
+        spec.health.interval.0 /= 2;
         spec
     });
     fail_all_upstreams(&mut cluster);
@@ -79,4 +80,40 @@ fn a_later_change_is_never_undone() {
     fail_all_upstreams(&mut cluster);
     cluster.run(70 * SECOND);
     assert_eq!((spec(&cluster), outcome(&cluster)), (later, Some(&TrialOutcome::Superseded)));
+}
+
+#[test]
+fn no_trial_passes_beside_an_older_failure_that_it_could_cause() {
+    let (mut cluster, _) = on_trial(|spec| with_port(spec, "3444"));
+    cluster.run(70 * SECOND);
+    fail_all_upstreams(&mut cluster);
+    cluster.run(20 * SECOND);
+    let command = Command::TrySpec { spec: with_port(spec(&cluster), "3445").into(), duration: 30 * SECOND };
+    cluster.request(OperatorAction::Propose(command)).unwrap();
+    cluster.run(29 * SECOND);
+    assert_eq!(outcome(&cluster), None, "a repair has its whole time");
+    cluster.run(10 * SECOND);
+    assert_eq!(outcome(&cluster), Some(&TrialOutcome::Undone));
+}
+
+#[test]
+fn a_harmless_change_neither_hides_a_bad_one_nor_takes_its_blame() {
+    for pause in [Duration::ZERO, 3 * SECOND] {
+        let (mut cluster, _) = on_trial(|spec| with_port(spec, "3444"));
+        let good = cluster.core.state.earlier_specs.back().unwrap().revision;
+        fail_all_upstreams(&mut cluster);
+        cluster.run(pause);
+        let mut later = spec(&cluster);
+        later.health.interval.0 /= 2;
+        cluster.request(OperatorAction::Propose(Command::ApplySpec { spec: later.into() })).unwrap();
+        cluster.run(20 * SECOND);
+        let state = &cluster.core.state;
+        let summary = cluster.core.leader.summary(BootTime(cluster.now), cluster.wall(), state).unwrap();
+        let (problem, text) = (&summary.problems[0], summary.problem_text(state, &summary.problems[0]));
+        assert_eq!(problem.repair, Some(Repair::Rollback(good)));
+        assert!(
+            text.title.contains(".address") && text.remedy.contains(&format!("--revision {good}`")),
+            "{text:?}"
+        );
+    }
 }

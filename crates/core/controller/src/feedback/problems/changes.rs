@@ -1,4 +1,4 @@
-//! Finds the problems that the last change of the specification can have caused.
+//! Finds the problems that a recent change of the specification can have caused.
 
 use super::Cause;
 use super::symptoms::Symptom;
@@ -6,7 +6,9 @@ use crate::evidence::grade::Evidence;
 use crate::evidence::view::View;
 use crate::feedback::alarms::{self, SUSPECT};
 use crate::feedback::notice::{Alarm, Drift, Obstacle};
+use std::collections::BTreeMap;
 use std::time::Duration;
+use twinsite_model::spec::HealthSpec;
 use twinsite_model::state::trial::TRIAL_AUTHOR;
 use twinsite_model::{ClusterSpec, WallTime};
 
@@ -15,23 +17,39 @@ const EVIDENCE_AGE_MAX: Duration = Duration::from_secs(2);
 
 type Group = (Cause, Vec<Symptom>);
 
-/// Merges the causes that began shortly after the last change, and concern a part that it changed.
+/// Merges the causes that began shortly after a change, and concern a part that it changed.
 pub(super) fn blame(view: &View<'_>, groups: Vec<Group>) -> Vec<Group> {
-    let former = view.state.earlier_specs.back().filter(|former| former.replaced_by != TRIAL_AUTHOR);
-    let Some((former, new)) = former.zip(view.state.wanted_spec()) else { return groups };
-    let is_on_trial = view.state.running_trial().is_some();
-    let (blamed, mut groups): (Vec<_>, Vec<_>) = groups.into_iter().partition(|(cause, symptoms)| {
-        let has_followed = start(view, symptoms).map_or(is_on_trial, |start| {
-            start.plus(EVIDENCE_AGE_MAX) >= former.until
-                && (is_on_trial || start.since(former.until) < SUSPECT)
-        });
-        has_followed && concerns(view, cause, symptoms, &former.spec, new)
-    });
-    if !blamed.is_empty() {
-        let (effects, symptoms): (Vec<_>, Vec<_>) = blamed.into_iter().unzip();
-        groups.push((Cause::Change { effects }, symptoms.concat()));
+    let (mut blamed, mut others) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+    for group in groups {
+        match culprit(view, &group) {
+            Some(change) => blamed.entry(change).or_default().push(group),
+            None => others.push(group),
+        }
     }
-    groups
+    others.extend(blamed.into_iter().map(|(later_changes, groups)| {
+        let (effects, symptoms): (Vec<_>, Vec<_>) = groups.into_iter().unzip();
+        (Cause::Change { effects, later_changes }, symptoms.concat())
+    }));
+    others
+}
+
+/// Finds the newest change that explains a cause and is still in force. Returns the number of changes after it.
+fn culprit(view: &View<'_>, (cause, symptoms): &Group) -> Option<usize> {
+    let (current, start) = (view.state.wanted_spec()?, start(view, symptoms));
+    let mut new = current;
+    view.state.earlier_specs.iter().rev().enumerate().find_map(|(later_changes, former)| {
+        let new = std::mem::replace(&mut new, &former.spec);
+        let trial = view.state.running_trial().filter(|_| later_changes == 0);
+        let has_followed = start.map_or(trial.is_some(), |start| {
+            start.plus(EVIDENCE_AGE_MAX) >= former.until
+                && (trial.is_some() || start.since(former.until) < SUSPECT)
+        });
+        // An older failure may hide that of the change, so no trial passes beside it.
+        let is_suspect = has_followed || trial.is_some_and(|trial| view.wall() >= trial.until);
+        let differs = |new: &ClusterSpec| concerns(view, cause, symptoms, &former.spec, new);
+        (is_suspect && former.replaced_by != TRIAL_AUTHOR && differs(new) && differs(current))
+            .then_some(later_changes)
+    })
 }
 
 /// Returns the start of the worst symptom; `None` if that may have been before this leader's election.
@@ -59,7 +77,16 @@ fn concerns(
     old: &ClusterSpec,
     new: &ClusterSpec,
 ) -> bool {
-    let probes = || old.upstreams != new.upstreams || old.health != new.health || old.redis != new.redis;
+    // The pace of the probes fails no upstream.
+    let health = || {
+        old.health
+            != HealthSpec {
+                interval: old.health.interval,
+                slow_start: old.health.slow_start,
+                ..new.health.clone()
+            }
+    };
+    let probes = || old.upstreams != new.upstreams || health() || old.redis != new.redis;
     let certificates = || old.certificates != new.certificates || old.acme != new.acme;
     let addresses = || old.floating_ips != new.floating_ips;
     let routes = || old.routes != new.routes;
@@ -75,7 +102,7 @@ fn concerns(
                     .iter()
                     .any(|it| it.stands_for(name.as_str()) && old.upstream(&it.name) != Some(it))
             };
-            old.health != new.health
+            health()
                 || old.redis != new.redis
                 || names.iter().any(is_changed)
                 || (old.upstreams.len() > new.upstreams.len() && !super::has_healthy_upstream(view))

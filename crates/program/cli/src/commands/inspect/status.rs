@@ -56,7 +56,10 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
             tokio::join!(expiry_warnings(client, arguments.client.client.as_deref()), checks);
         // An older node lacks the call.
         let checks = checks.unwrap_or_default();
-        bootstrap = checks.bootstrap_warning();
+        // A demo ends with its only machine.
+        let mut members = view.response.health.iter().flat_map(|health| &health.members);
+        let is_demo = members.all(|member| member.address.starts_with("127."));
+        bootstrap = checks.bootstrap_warning().filter(|_| !is_demo);
         (certificates, hosts) = (warnings, checks.differences);
         for ip in view.response.state.iter().flat_map(|state| &state.floating_ips) {
             // The explanation is optional, so it is omitted during a leader change.

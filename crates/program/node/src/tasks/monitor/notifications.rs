@@ -28,7 +28,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use twinsite_cluster_tasks::{NodeRuntime, QuorumWatch, record_success, timing};
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::{Alarm, Controller, Notice};
-use twinsite_model::{ClusterName, Event, NodeName, Outcome, State};
+use twinsite_model::{BootTime, ClusterName, Event, NodeName, Outcome, State};
 use twinsite_notify::{
     HeartbeatConfig, LocalTargets, Message, NotificationDispatcher, NotificationTarget, NotificationUrgency,
     NotifyConfig, send_heartbeat,
@@ -88,13 +88,14 @@ impl Notifier {
         // Alarms since the last comparison, which may already have cleared.
         let mut raised = Vec::new();
         let (mut moves, mut held) = (BegunMoves::default(), HeldMoves::default());
+        let mut quiet_until = BootTime::default();
         let mut quorum_alarm = QuorumAlarm::new(TokioRuntime::boot_now());
         loop {
             record_success();
             tokio::select! {
                 biased;
                 _ = ticks.tick() => {
-                    self.compare_alarms(std::mem::take(&mut raised), &mut held).await;
+                    self.compare_alarms(std::mem::take(&mut raised), &mut held, &mut quiet_until).await;
                     self.report_quorum(&mut quorum_alarm);
                 }
                 notice = notices.recv() => match notice {
@@ -120,7 +121,7 @@ impl Notifier {
     }
 
     /// Sends the messages that make the last message about each alarm true.
-    async fn compare_alarms(&self, mut alarms: Vec<Alarm>, held: &mut HeldMoves) {
+    async fn compare_alarms(&self, mut alarms: Vec<Alarm>, held: &mut HeldMoves, quiet_until: &mut BootTime) {
         if self.dispatcher.is_idle() {
             return;
         }
@@ -138,6 +139,10 @@ impl Notifier {
         }
         // The findings of a leader without a quorum may be wrong, and a successor may know better.
         if !self.has_quorum() {
+            // Its alarms also outlast the return of the others, until their reports and new probes have arrived.
+            *quiet_until = now + (2 * timing.lease).max(Duration::from_secs(2));
+        }
+        if now < *quiet_until {
             return;
         }
         let mut active = problem_messages::of_alarms(&state, summary.as_ref(), &alarms);

@@ -116,11 +116,11 @@ impl AlarmTracker {
                 .or_insert_with(|| AlarmRecord::new(&alarm.about, &alarm.title, now));
         }
         let absence = ABSENCE_MIN.max(3 * lease);
-        // The message about a cause covers its consequences until its end is due, because those end a little later.
+        // The message about a cause covers its consequences for a while after its end, because those end later.
         let ending = self.records.iter().filter(|(subject, record)| {
             record.part_of.is_none()
                 && !active.contains_key(*subject)
-                && !matches!(record.last, LastMessage::Over { .. })
+                && (record.observed.is_some() || now < record.changed + 2 * absence)
         });
         let ending: BTreeSet<_> = ending.map(|(_, record)| record.name.clone()).collect();
         let mut messages = Vec::new();

@@ -32,8 +32,14 @@ pub fn of_alarms(
             ),
         }
     };
-    let mut messages: Vec<_> =
-        alarms.iter().map(|alarm| (notification_text::subject(alarm), message(alarm))).collect();
+    // The controller clears an alarm a moment after its condition has ended. It must not stand alone meanwhile.
+    let holds =
+        |alarm: &&Alarm| summary.is_none_or(|it| it.problems.iter().any(|it| it.conditions.contains(alarm)));
+    let mut messages: Vec<_> = alarms
+        .iter()
+        .filter(holds)
+        .map(|alarm| (notification_text::subject(alarm), message(alarm)))
+        .collect();
     // Of two alarms with one subject, the one for people comes last, and stays.
     messages.sort_by_key(|(_, message)| message.part_of.is_none());
     messages.into_iter().collect()
