@@ -40,7 +40,7 @@ pub(crate) use inspect::client_path::DISTANT_CLIENTS;
 pub use inspect::client_path::{ClientPath, NetworkReading, client_path, is_beyond_router};
 pub use inspect::listeners::{HostListener, HostListeners, Program};
 pub use inspect::open_connections::{
-    OpenConnection, abort_connections, abort_listeners, open_connections, sending_connections,
+    OpenConnection, abort_connections, abort_listeners, last_ack_age, open_connections, sending_connections,
 };
 pub use inspect::preflight::{ExpectedHolder, HostFinding, obstacle, preflight_check};
 pub use neighbours::tickle::tickle_clients;

@@ -20,6 +20,9 @@ use twinsite_model::spec::{UpstreamProtocol, unix_socket};
 /// Time after which the next address of a name is tried in parallel (RFC 8305 section 8).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
+/// Pause between two attempts at a Unix socket whose queue is full.
+const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(50);
+
 /// The intended use of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
@@ -143,6 +146,8 @@ impl Connector {
                 timeout_at(deadline, handshake).await.unwrap_or(Err(ConnectError::HandshakeTimeout(timeout)))
             }
             Ok(Err(error)) => Err(error),
+            // Only a listener with a full queue makes a Unix socket wait.
+            Err(_) if unix_socket(&target.address).is_some() => Err(ConnectError::HandshakeTimeout(timeout)),
             Err(_) => Err(ConnectError::Late(timeout)),
         };
         if connected.is_err() {
@@ -214,13 +219,25 @@ struct SocketOpener<'a> {
 impl SocketOpener<'_> {
     async fn open(&self, timeout: Duration) -> Result<Socket, ConnectError> {
         let mut socket = match unix_socket(&self.target.address) {
-            Some(path) => Socket::Right(UnixStream::connect(path).await?),
+            Some(path) => Socket::Right(connect_unix(path).await?),
             None => Socket::Left(race_addresses(self.dial, &self.addresses, timeout).await?),
         };
         if let Some(version) = self.target.proxy_protocol {
             socket.write_all(&proxy_header::encode(version, self.client)?).await?;
         }
         Ok(socket)
+    }
+}
+
+/// Waits while the listener's queue is full, as TCP does.
+async fn connect_unix(path: impl AsRef<std::path::Path>) -> io::Result<UnixStream> {
+    loop {
+        match UnixStream::connect(&path).await {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                tokio::time::sleep(FULL_QUEUE_PAUSE).await
+            }
+            connected => return connected,
+        }
     }
 }
 

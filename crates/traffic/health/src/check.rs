@@ -20,6 +20,8 @@ const LATE_BEFORE_FULL_QUEUE: u32 = 2;
 pub(crate) enum FailureKind {
     /// The upstream cannot be reached.
     Gone,
+    /// A new connection got no response, or was closed. That is also the sign of a full accept queue.
+    Unconnected,
     /// It accepts a connection and does not respond in time.
     Late,
     /// Its response reports a failure, or is invalid.
@@ -40,11 +42,20 @@ impl Failure {
         Self { kind: FailureKind::Sick, detail }
     }
 
+    pub(crate) const fn is_gone(&self) -> bool {
+        matches!(self.kind, FailureKind::Gone | FailureKind::Unconnected)
+    }
+
+    /// Returns the failure of an upstream that accepts no connection, while its open ones work.
+    pub(crate) fn busy() -> Self {
+        Self { kind: FailureKind::Late, detail: "accepts no connection, but its open ones work".to_owned() }
+    }
+
     /// Returns the resource that this host lacked, if the check was not sent.
     pub(crate) const fn shortage(&self) -> Option<LocalShortage> {
         match self.kind {
             FailureKind::Unsent(shortage) => Some(shortage),
-            FailureKind::Gone | FailureKind::Late | FailureKind::Sick => None,
+            FailureKind::Gone | FailureKind::Unconnected | FailureKind::Late | FailureKind::Sick => None,
         }
     }
 }
@@ -52,7 +63,7 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = match self.kind {
-            FailureKind::Gone => "gone",
+            FailureKind::Gone | FailureKind::Unconnected => "gone",
             FailureKind::Late => "late",
             FailureKind::Sick => "sick",
             FailureKind::Unsent(_) => "not sent",
@@ -96,7 +107,7 @@ impl Checker {
     pub(crate) async fn check(&mut self) -> Result<(), Failure> {
         let mut result = self.request().await;
         if let Err(failure) = &mut result
-            && failure.kind == FailureKind::Gone
+            && failure.is_gone()
             && self.target.address != self.service
             && self.connect(&self.service).await.err().is_none_or(|failure| failure.shortage().is_some())
         {
@@ -169,34 +180,53 @@ fn classify(error: &ProbeError, late_streak: u32) -> Failure {
         ProbeError::Late(_) => FailureKind::Late,
         ProbeError::Tls(_) | ProbeError::Broken(_) => FailureKind::Sick,
         // A port forwarder accepts and closes when its backend is dead.
-        ProbeError::Closed(_)
-        | ProbeError::Unresolved { .. }
-        | ProbeError::Connect(_)
-        | ProbeError::ConnectTimeout(_) => FailureKind::Gone,
+        ProbeError::Closed(_) | ProbeError::ConnectTimeout(_) => FailureKind::Unconnected,
+        ProbeError::Unresolved { .. } | ProbeError::Connect(_) => FailureKind::Gone,
     };
     Failure { kind, detail: error.to_string() }
 }
 
-/// Requires an accepted status code. A successful JSON response with a field `status` must have a good value there.
+/// Requires an accepted status code. A successful JSON response with a field `status` must not report a failure there.
 pub(crate) fn judge_response(settings: &ProbeSettings, answer: &ProbeResponse) -> Result<(), String> {
     if !settings.accepts(answer.status.as_u16()) {
         return Err(format!("answers {} at {}", answer.status, settings.path()));
     }
     let json: Option<serde_json::Value> = serde_json::from_slice(&answer.body).ok();
     match json.as_ref().and_then(|json| json.get("status")) {
-        Some(status) if answer.status.is_success() && !is_good_word(status) => {
+        Some(status) if answer.status.is_success() && is_failure(status) => {
             Err(format!("reports the status {}", twinsite_diagnostics::one_line(&status.to_string())))
         }
         _ => Ok(()),
     }
 }
 
-fn is_good_word(status: &serde_json::Value) -> bool {
-    const GOOD: [&str; 6] = ["ok", "up", "pass", "healthy", "green", "true"];
+/// An unknown value is no failure, because the status code has reported success.
+fn is_failure(status: &serde_json::Value) -> bool {
+    const BAD: [&str; 17] = [
+        "down",
+        "fail",
+        "failed",
+        "failing",
+        "failure",
+        "error",
+        "unhealthy",
+        "unavailable",
+        "critical",
+        "fatal",
+        "dead",
+        "red",
+        "ko",
+        "nok",
+        "false",
+        "notok",
+        "outofservice",
+    ];
     match status {
-        serde_json::Value::String(word) => GOOD.iter().any(|good| word.eq_ignore_ascii_case(good)),
-        serde_json::Value::Bool(good) => *good,
-        serde_json::Value::Number(number) => number.as_u64().is_some_and(|code| (200..300).contains(&code)),
+        serde_json::Value::String(word) => {
+            BAD.contains(&&*word.to_ascii_lowercase().replace([' ', '_', '-'], ""))
+        }
+        serde_json::Value::Bool(is_good) => !is_good,
+        serde_json::Value::Number(number) => number.as_u64().is_some_and(|code| (500..600).contains(&code)),
         _ => false,
     }
 }
@@ -214,9 +244,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_known_bad_value_is_a_failure() {
+        let is_bad = |text| is_failure(&serde_json::from_str(text).unwrap());
+        assert_eq!([r#""DOWN""#, r#""OUT_OF_SERVICE""#, "false", "503"].map(is_bad), [true; 4]);
+        assert_eq!([r#""ready""#, r#""yellow""#, "0", "null", r#"{"db":"ok"}"#].map(is_bad), [false; 5]);
+    }
+
+    #[test]
     fn the_full_accept_queue_of_a_stopped_process_is_late() {
         let timeout = ProbeError::ConnectTimeout(Duration::from_secs(1));
-        assert_eq!(classify(&timeout, 1).kind, FailureKind::Gone, "a host that died during a check");
+        assert_eq!(classify(&timeout, 1).kind, FailureKind::Unconnected, "a host that died during a check");
         assert_eq!(classify(&timeout, 2).kind, FailureKind::Late);
         assert_eq!(classify(&ProbeError::Connect("refused".to_owned()), 9).kind, FailureKind::Gone);
     }

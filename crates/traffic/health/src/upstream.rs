@@ -17,6 +17,8 @@ use twinsite_model::{SharedMap, UpstreamName};
 
 /// While the status is unknown or in doubt, probes run this many times faster.
 const DOUBT_FACTOR: u32 = 4;
+/// Time for which an acknowledgement shows that an upstream lives. Keep-alives ask for one each second.
+const ACKNOWLEDGEMENT_AGE_MAX: Duration = Duration::from_secs(2);
 /// Maximum length of a published detail, in bytes.
 const DETAIL_BYTES_MAX: usize = 160;
 /// Beginning of the detail of an upstream that this node has ejected.
@@ -50,6 +52,8 @@ pub struct HealthStatus {
     pub healthy: bool,
     /// Whether the last `fall` probes could not reach it.
     pub gone: bool,
+    /// Whether the newest probe failed in a way that a full accept queue explains. See [`UpstreamProbes::record_acknowledgement`].
+    pub may_be_busy: bool,
     /// Human-readable result of the newest probe. Equal causes have equal text.
     pub detail: String,
     /// Time of the newest probe result.
@@ -85,10 +89,18 @@ impl ProberState {
     }
 }
 
+/// The evidence of real traffic about one upstream.
+#[derive(Default)]
+struct Signals {
+    suspect: Notify,
+    /// Time at which an open connection last acknowledged a packet.
+    acknowledged_at: Mutex<Option<Instant>>,
+}
+
 struct ProbeHandle {
     target: UpstreamTarget,
     health: Arc<HealthSpec>,
-    suspect: Arc<Notify>,
+    signals: Arc<Signals>,
     _stop: DropGuard,
 }
 
@@ -131,21 +143,21 @@ impl UpstreamProbes {
         let spacing = interval.div_f64(new.len().max(1) as f64).min(SPACING_MAX);
         let mut first = Instant::now();
         for target in new {
-            let (stop, suspect) = (CancellationToken::new(), Arc::new(Notify::new()));
+            let (stop, signals) = (CancellationToken::new(), Arc::<Signals>::default());
             let settings = health.probe_with(&target.overrides);
             let probe = Probe {
                 name: target.name.clone(),
                 checker: Checker::new(Arc::clone(&self.connector), target.target.clone(), settings, &health),
                 health: Arc::clone(&health),
                 shared: Arc::clone(&self.shared),
-                suspect: Arc::clone(&suspect),
+                signals: Arc::clone(&signals),
                 random: fastrand::Rng::with_seed(self.seed ^ name_number(&target.name)),
                 stop: stop.clone(),
             };
             tokio::spawn(stop.clone().run_until_cancelled_owned(probe.run(first)));
             first += spacing;
             let handle =
-                ProbeHandle { target, health: Arc::clone(&health), suspect, _stop: stop.drop_guard() };
+                ProbeHandle { target, health: Arc::clone(&health), signals, _stop: stop.drop_guard() };
             running.insert(handle.target.name.clone(), handle);
         }
     }
@@ -179,7 +191,16 @@ impl UpstreamProbes {
     /// Brings the next probe forward, because a real request to this upstream failed.
     pub fn suspect(&self, name: &UpstreamName) {
         if let Some(probe) = self.running().get(name) {
-            probe.suspect.notify_one();
+            probe.signals.suspect.notify_one();
+        }
+    }
+
+    /// Records that an open connection to an upstream acknowledged a packet this long ago. Its host and its process
+    /// are then alive, so a probe that cannot connect finds it late, and not gone.
+    pub fn record_acknowledgement(&self, name: &UpstreamName, age: Duration) {
+        if let Some(probe) = self.running().get(name) {
+            let mut known = probe.signals.acknowledged_at.lock();
+            *known = Instant::now().checked_sub(age).max(*known);
         }
     }
 
@@ -218,7 +239,7 @@ struct Probe {
     checker: Checker,
     health: Arc<HealthSpec>,
     shared: Arc<ProberState>,
-    suspect: Arc<Notify>,
+    signals: Arc<Signals>,
     random: fastrand::Rng,
     stop: CancellationToken,
 }
@@ -233,7 +254,7 @@ impl Probe {
             let began = Instant::now();
             let slot = self.shared.slots.acquire().await;
             // Boxed, so that a waiting probe does not keep the memory of a connection.
-            let outcome = Box::pin(self.checker.check()).await;
+            let mut outcome = Box::pin(self.checker.check()).await;
             drop(slot);
             if let Err(failure) = &outcome
                 && let Some(shortage) = failure.shortage()
@@ -243,14 +264,28 @@ impl Probe {
                 continue;
             }
             let (probed_at, failure) = (Instant::now(), outcome.as_ref().err().map(|failure| failure.kind));
-            gone_streak = if failure == Some(FailureKind::Gone) { gone_streak.saturating_add(1) } else { 0 };
+            gone_streak =
+                if outcome.as_ref().is_err_and(Failure::is_gone) { gone_streak.saturating_add(1) } else { 0 };
+            let may_be_busy = failure == Some(FailureKind::Unconnected);
+            let is_busy = may_be_busy
+                && self
+                    .signals
+                    .acknowledged_at
+                    .lock()
+                    .is_some_and(|at| probed_at < at + ACKNOWLEDGEMENT_AGE_MAX);
+            if is_busy {
+                outcome = Err(Failure::busy());
+            }
             if failure.is_none_or(|kind| kind == FailureKind::Sick) {
                 responded_at = probed_at;
             }
             let changed = judge.record(outcome.is_ok(), self.health.rise, self.health.fall);
             if let Some(healthy) = judge.healthy() {
-                let (gone, detail) = (gone_streak >= self.health.fall, detail(healthy, &outcome));
-                self.publish(HealthStatus { healthy, gone, detail, probed_at, responded_at }, changed);
+                let (gone, detail) = (gone_streak >= self.health.fall && !is_busy, detail(healthy, &outcome));
+                self.publish(
+                    HealthStatus { healthy, gone, may_be_busy, detail, probed_at, responded_at },
+                    changed,
+                );
             }
             let pause = self.pause(judge.in_doubt()).saturating_sub(began.elapsed());
             tokio::select! {
@@ -275,7 +310,7 @@ impl Probe {
     /// Waits for a reported failure. A minimum pause limits the probe rate, however many requests fail.
     async fn after_suspicion(&self) {
         let earliest = Instant::now() + self.interval() / DOUBT_FACTOR / 2;
-        self.suspect.notified().await;
+        self.signals.suspect.notified().await;
         sleep_until(earliest).await;
     }
 

@@ -146,8 +146,8 @@ async fn an_incomplete_body_times_out() {
 
 #[tokio::test]
 async fn bad_status_fields_codes_and_truncated_responses_fail() {
-    let server = Server::start(|_| answer("200 OK", "", "{\"status\":\"degraded\"}")).await;
-    assert_eq!(opinion_of(&server, quick()).await.detail, "sick, reports the status \"degraded\"");
+    let server = Server::start(|_| answer("200 OK", "", "{\"status\":\"down\"}")).await;
+    assert_eq!(opinion_of(&server, quick()).await.detail, "sick, reports the status \"down\"");
     let server = Server::start(|_| answer("200 OK", "", "{\"status\":\"\u{9b}\u{202e}\"}")).await;
     assert!(opinion_of(&server, quick()).await.detail.ends_with(r#""\u{9b}\u{202e}""#));
     let server = Server::start(|_| answer("503 Service Unavailable", "", "")).await;
@@ -393,4 +393,32 @@ async fn a_lack_of_descriptors_is_no_failure_of_the_upstream() {
     );
     drop((files, listener));
     probes.opinions().wait_for(|opinions| opinions[&name()].gone).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_full_queue_is_late_while_open_connections_acknowledge() {
+    let (socket, address) = closed_port();
+    let _listener = socket.listen(0).unwrap();
+    let _queued = tokio::net::TcpStream::connect(&address).await.unwrap();
+    let (probes, mut health) = (UpstreamProbes::start(DialMap::default(), 1), quick());
+    health.timeout.0 = Duration::from_millis(50);
+    probes.configure(&health, vec![target(&address)]);
+    let mut opinions = probes.opinions();
+    for (is_gone, word) in [(true, "gone"), (false, "late"), (true, "gone")] {
+        let found = opinions.wait_for(|all| all.get(&name()).is_some_and(|it| it.gone == is_gone));
+        let status = tokio::time::timeout(SOON, found).await.unwrap().unwrap()[&name()].clone();
+        assert!(status.may_be_busy && status.detail.starts_with(word), "{status:?}");
+        probes.record_acknowledgement(&name(), Duration::from_secs(if is_gone { 0 } else { 9 }));
+    }
+}
+
+#[tokio::test]
+async fn the_full_queue_of_a_unix_socket_is_late() {
+    let folder = tempfile::tempdir().unwrap();
+    let (socket, path) = (tokio::net::UnixSocket::new_stream().unwrap(), folder.path().join("socket"));
+    socket.bind(&path).unwrap();
+    let _listener = socket.listen(0).unwrap();
+    let _queued = tokio::net::UnixStream::connect(&path).await.unwrap();
+    let status = impatient_opinion(target(&format!("unix:{}", path.display()))).await;
+    assert!(!status.gone && status.detail.starts_with("late"), "{status:?}");
 }

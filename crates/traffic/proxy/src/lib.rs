@@ -2,6 +2,7 @@
 
 mod accept;
 mod balance;
+mod closing;
 mod error;
 mod exchange;
 mod observe;

@@ -22,6 +22,7 @@ use crate::error::ProxyError;
 use crate::observe::access_log::AccessLog;
 use crate::observe::outcomes::OutcomeMonitor;
 use crate::options::ProxyOptions;
+use crate::route::basic_auth::PasswordChecker;
 use crate::route::table::{RoutingTable, TableStats};
 use crate::runtime::cores::Cores;
 use crate::runtime::descriptors::Descriptors;
@@ -61,6 +62,7 @@ struct Inner {
     outcomes: Arc<OutcomeMonitor>,
     live: Arc<LiveRooms>,
     sids: Arc<SidTable>,
+    passwords: Arc<PasswordChecker>,
     tls: Arc<Tls>,
     stats: TableStats,
     connections: Arc<ConnectionTracker>,
@@ -149,6 +151,7 @@ impl Proxy {
             outcomes,
             live,
             sids,
+            passwords,
             tls,
             reviews: Mutex::default(),
             stats: TableStats { cores: count, ..TableStats::default() },
@@ -197,6 +200,7 @@ impl Proxy {
     /// Sets the addresses by which connections are classified for [`Self::last_clients`].
     pub fn set_networks(&self, networks: OwnNetworks) {
         self.inner.outcomes.set_nodes(networks.cluster.clone());
+        self.inner.admission.set_nodes(networks.cluster.clone());
         self.inner.clients.set_networks(networks);
     }
 

@@ -5,10 +5,12 @@ mod frames;
 pub(crate) mod upgrade;
 
 use crate::accept::client_stream::ClientStream;
+use crate::accept::fair_share::WorkGuard;
 use crate::accept::group::{CloseMode, CountGuard, CounterKind, Phase, cut_off};
 use crate::accept::http1_client_io::Http1ClientIo;
-use crate::accept::read_ahead::{READ_BYTES, read_and};
+use crate::accept::read_ahead::read_and;
 use crate::balance::live_rooms::{CloseReason, CloseSignal, LiveRoom};
+use crate::closing::Work;
 use crate::exchange::http1::Http1Connection;
 use crate::observe::outcomes::TunnelClient;
 use crate::respond::finish::ResponseFinalizer;
@@ -94,6 +96,8 @@ impl EndReason {
 /// An event other than traffic on the tunnel.
 enum Event {
     Phase,
+    /// The upstream is given up, or a doubt about it has begun or ended.
+    Upstream,
     Ended(EndReason),
     /// A deadline may have passed.
     Look,
@@ -107,6 +111,7 @@ pub(crate) struct Tunnel {
     given_up: watch::Receiver<bool>,
     place: Rc<ConnectionGuard>,
     memory: Arc<MemoryAccount>,
+    _work: Option<WorkGuard>,
     _as_open: CountGuard,
     _as_served: Option<TunnelClient>,
     /// Whether the tunnel opened during a drain.
@@ -123,7 +128,9 @@ impl Tunnel {
         idle: Duration,
         kind: UpgradeKind,
     ) -> Self {
+        context.waiting.memory.state.is_tunnel.store(true, Ordering::Relaxed);
         Self {
+            _work: context.place.permit.share.begin(Work::Tunnel),
             kind,
             idle,
             phases: context.group.phases(),
@@ -223,7 +230,7 @@ impl Tunnel {
                     tokio::select! {
                         biased;
                         Ok(()) = self.phases.changed() => Event::Phase,
-                        Ok(()) = self.given_up.changed() => Event::Ended(EndReason::UpstreamLost),
+                        Ok(()) = self.given_up.changed() => Event::Upstream,
                         why = close_requested(self.live.as_ref()) => Event::Ended(EndReason::Left(why)),
                         () = self.place.permit.share.revoked() => Event::Ended(EndReason::Evicted),
                         () = self.memory.exceeded() => Event::Ended(EndReason::Evicted),
@@ -244,6 +251,8 @@ impl Tunnel {
                         return ended;
                     }
                 }
+                Event::Upstream if *self.given_up.borrow_and_update() => return EndReason::UpstreamLost,
+                Event::Upstream => copy.load.loss.follow_doubt(&copy.upstream),
                 Event::Ended(ended) => return ended,
                 Event::Look => {
                     if leave_at.is_some_and(|leave_at| Instant::now() >= leave_at) {
@@ -285,7 +294,7 @@ struct Relay {
     upstream: Stream,
     to_upstream: Direction,
     to_client: Direction,
-    /// Counts what the upstream has not read. The client's stream counts the other direction.
+    /// Counts what the two ends have not read.
     unsent: Charge,
     /// The client's position in the frame stream; `None` for other protocols than WebSocket.
     boundary: Option<FrameBoundary>,
@@ -304,6 +313,8 @@ impl Relay {
     fn poll(&mut self, cx: &mut Waker<'_>) -> Poll<io::Result<()>> {
         let (mut sent, mut received) = (false, false);
         self.upwards_first = !self.upwards_first;
+        let limit = self.unsent.account().read_limit();
+        (self.to_upstream.read_limit, self.to_client.read_limit) = (limit, limit);
         let (up, down) = if self.upwards_first {
             let up = self.poll_up(cx, &mut sent);
             (up, self.poll_down(cx, &mut received))
@@ -311,8 +322,7 @@ impl Relay {
             let down = self.poll_down(cx, &mut received);
             (self.poll_up(cx, &mut sent), down)
         };
-        let is_blocked = !self.to_upstream.is_empty() || self.to_upstream.unflushed;
-        self.unsent.set(if is_blocked { 2 * READ_BYTES } else { 0 });
+        self.unsent.set(self.to_upstream.held_bytes() + self.to_client.held_bytes());
         if sent || received {
             self.active = coarse_now();
         }
@@ -379,6 +389,9 @@ impl Relay {
 struct Direction {
     /// Bytes that were read and not yet written.
     rest: Bytes,
+    /// Size of the last read, whose buffer `rest` keeps.
+    last_read: usize,
+    read_limit: Option<usize>,
     read_ended: bool,
     /// Whether TLS may still buffer written bytes.
     unflushed: bool,
@@ -390,11 +403,23 @@ impl Direction {
     fn new(first: Bytes) -> Self {
         // Even an empty slice of the handshake buffer would keep that buffer alive as long as the tunnel.
         let rest = if first.is_empty() { Bytes::new() } else { first };
-        Self { rest, read_ended: false, unflushed: false, done: false }
+        Self {
+            last_read: rest.len(),
+            read_limit: None,
+            rest,
+            read_ended: false,
+            unflushed: false,
+            done: false,
+        }
     }
 
     fn is_empty(&self) -> bool {
         self.rest.is_empty()
+    }
+
+    /// Returns the memory of the data that waits here, and of its copy in TLS.
+    fn held_bytes(&self) -> usize {
+        if self.is_empty() && !self.unflushed { 0 } else { 2 * self.last_read }
     }
 
     /// Copies bytes as far as both sides allow. `wrote` receives the written bytes and returns whether to continue.
@@ -430,7 +455,9 @@ impl Direction {
                 self.done = true;
                 continue;
             }
-            let goes_on = read_and(cx, reader, |cx, read| self.pass_on(cx, read, writer, moved, &mut wrote));
+            let goes_on = read_and(cx, reader, self.read_limit, |cx, read| {
+                self.pass_on(cx, read, writer, moved, &mut wrote)
+            });
             if !ready!(goes_on)? && self.is_empty() {
                 return Poll::Pending;
             }
@@ -448,7 +475,7 @@ impl Direction {
         moved: &mut bool,
         wrote: &mut impl FnMut(&[u8]) -> bool,
     ) -> Poll<io::Result<bool>> {
-        self.read_ended = read.is_empty();
+        (self.read_ended, self.last_read) = (read.is_empty(), read.len());
         *moved |= !read.is_empty();
         let mut goes_on = true;
         while !read.is_empty() {

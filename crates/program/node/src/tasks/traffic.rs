@@ -2,6 +2,7 @@
 
 pub(crate) mod acme;
 pub(crate) mod announcing;
+mod busy_upstreams;
 pub(crate) mod dynamic_upstreams;
 pub(crate) mod file_roots;
 pub(crate) mod media;

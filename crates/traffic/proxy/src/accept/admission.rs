@@ -5,6 +5,8 @@ use super::fair_share::{Applicant, ClientKey, FairShare, SharePermit};
 use crate::observe::overload::{Limit, OverloadRecord};
 use crate::runtime::descriptors::Descriptors;
 use crate::runtime::memory::MemoryLedger;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsRawFd;
@@ -25,6 +27,7 @@ pub(crate) struct Admission {
     streams: Arc<FairShare>,
     /// The connection limit at the time of the last accepted connection.
     max: AtomicU32,
+    nodes: Mutex<BTreeSet<IpAddr>>,
     pub(crate) memory: MemoryLedger,
     pub(crate) overload: OverloadRecord,
     full: LogThrottle,
@@ -63,6 +66,7 @@ impl Admission {
             goodbyes: Arc::default(),
             streams: Arc::default(),
             max: AtomicU32::new(descriptors.connections_max()),
+            nodes: Mutex::default(),
             memory: MemoryLedger::default(),
             overload: OverloadRecord::default(),
             full: LogThrottle::new(),
@@ -70,9 +74,9 @@ impl Admission {
         })
     }
 
-    /// Acquires a permit for a new connection. At the limit, a client with more connections gives way.
+    /// Acquires a permit for a new connection. At the limit, it is provisional, for a node or for a client with few connections.
     ///
-    /// If none does, the permit is only for an overload response, provided that the last argument
+    /// For any other, the permit is only for an overload response, provided that the last argument
     /// allows one. `None` means that the connection must be closed without a response.
     pub(crate) fn acquire(
         self: &Arc<Self>,
@@ -92,10 +96,14 @@ impl Admission {
         let taken = free.or_else(|| {
             let is_proxy =
                 limits.trusted_proxies.iter().chain(&limits.proxy_protocol_from).any(|it| it.contains(peer));
-            self.take_over(
-                &self.connections,
-                Applicant { key: ClientKey::of(peer), is_proxy },
-                by_specification,
+            self.record_full(&self.connections, by_specification);
+            let (applicant, is_node) =
+                (Applicant { key: ClientKey::of(peer), is_proxy }, self.nodes.lock().contains(&peer));
+            self.connections.take_provisional(
+                applicant,
+                is_node,
+                if enough { max } else { 0 },
+                self.descriptors.leaving_max(),
             )
         });
         let is_for_rejection = taken.is_none();
@@ -114,20 +122,32 @@ impl Admission {
         let max = allowed.min(self.descriptors.streams_beside(self.connections.open()));
         self.streams.take(max, || Some(client())).or_else(|| {
             let by_specification = max == allowed && max < self.descriptors.connections_max();
-            self.take_over(&self.streams, Applicant { key: client(), is_proxy: false }, by_specification)
+            self.record_full(&self.streams, by_specification);
+            let applicant = Applicant { key: client(), is_proxy: false };
+            let permit = self.streams.take_provisional(applicant, false, max, self.descriptors.leaving_max());
+            permit.filter(|permit| self.confirm(permit))
         })
     }
 
+    /// Returns whether a permit may serve a request. For a provisional one, another connection gives way.
+    #[inline]
+    pub(crate) fn confirm(&self, permit: &SharePermit) -> bool {
+        if !permit.is_provisional() {
+            return true;
+        }
+        let has_evicted = permit.confirm(self.descriptors.leaving_max());
+        has_evicted.inspect(|has_evicted| evictions().increment((*has_evicted).into())).is_some()
+    }
+
     #[cold]
-    fn take_over(
-        &self,
-        share: &Arc<FairShare>,
-        applicant: Applicant,
-        by_specification: bool,
-    ) -> Option<SharePermit> {
+    fn record_full(&self, share: &FairShare, by_specification: bool) {
         let limit = if by_specification { Limit::Connections } else { Limit::Descriptors };
         self.overload.record(limit, || share.dominant());
-        share.take_over(applicant, self.descriptors.leaving_max()).inspect(|_| evictions().increment(1))
+    }
+
+    /// Replaces the cluster's own addresses, whose probes always get a provisional permit.
+    pub(crate) fn set_nodes(&self, nodes: BTreeSet<IpAddr>) {
+        *self.nodes.lock() = nodes;
     }
 
     /// Records that a connection is closed because its client holds too much memory.

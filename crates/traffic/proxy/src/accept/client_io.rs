@@ -10,7 +10,7 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -46,11 +46,15 @@ pub(crate) struct ClientTimeouts {
     /// Output that bypasses hyper. It is kept here, so that a connection needs only one shared allocation.
     pub(crate) outbox: Outbox,
     pub(crate) memory: Arc<MemoryAccount>,
+    /// Bytes of responses that wait above the socket. A tunnel counts its own.
+    pub(crate) unflushed: AtomicUsize,
 }
 
 /// Vectored writes up to this size are coalesced, because one buffer is cheaper for the kernel than several.
 const SMALL: usize = 1024;
-/// Output that waits above a socket whose writes block: the buffers of hyper and of TLS, and one more read.
+/// Output that waits above the socket of HTTP/2, whose streams count their own: a frame, and half the buffer of TLS.
+const HTTP2_UNFLUSHED_BYTES: usize = 40 * 1024;
+/// The most output that waits above a socket whose writes block: the buffers of hyper and of TLS, and one more read.
 const STALLED_BYTES: usize = 2 * READ_BYTES + DOWNLOAD_READ_BYTES;
 
 const KIND_HEAD: u64 = 0;
@@ -74,6 +78,7 @@ impl ClientTimeouts {
             stall_min,
             outbox: Outbox::default(),
             memory: Arc::default(),
+            unflushed: AtomicUsize::new(0),
         }
     }
 
@@ -85,6 +90,7 @@ impl ClientTimeouts {
     pub(crate) fn busy(&self, at: Instant) {
         self.requests.fetch_add(1, Ordering::Relaxed);
         self.has_response.store(false, Ordering::Relaxed);
+        self.memory.state.has_request.store(true, Ordering::Relaxed);
         self.set(KIND_BUSY, at.saturating_duration_since(self.born));
     }
 
@@ -101,6 +107,7 @@ impl ClientTimeouts {
     /// Records that a response has been sent.
     pub(crate) fn idle(&self, at: Instant) {
         if self.requests.fetch_sub(1, Ordering::Relaxed) == 1 {
+            self.memory.state.has_request.store(false, Ordering::Relaxed);
             self.set(KIND_IDLE, at.saturating_duration_since(self.born));
         }
     }
@@ -108,6 +115,7 @@ impl ClientTimeouts {
     /// Records that the connection uses HTTP/2.
     pub(crate) fn set_framed(&self) {
         self.is_framed.store(true, Ordering::Relaxed);
+        self.unflushed.store(HTTP2_UNFLUSHED_BYTES, Ordering::Relaxed);
     }
 
     /// Starts the head timeout on an idle connection. `at` is evaluated lazily, because a tunnel reads constantly.
@@ -140,6 +148,7 @@ impl ClientTimeouts {
 
     fn wrote(&self, stalls: bool) {
         self.has_written.store(true, Ordering::Relaxed);
+        self.memory.state.is_stalled.store(stalls, Ordering::Relaxed);
         if !stalls {
             self.stalled_since.store(FLOWING, Ordering::Relaxed);
         } else if !self.is_stalled() {
@@ -218,7 +227,7 @@ impl ClientIo {
     pub(crate) async fn begins_with(&mut self, start: &[u8]) -> io::Result<bool> {
         while self.unread.len() < start.len() && start.starts_with(&self.unread) {
             let read = poll_fn(|cx| {
-                self.socket.poll(|stream| read_some(cx, stream.get_mut(), &mut self.unread, None))
+                self.socket.poll(|stream| read_some(cx, stream.get_mut(), &mut self.unread, None, None))
             });
             if read.await? == 0 {
                 break;
@@ -229,7 +238,9 @@ impl ClientIo {
 
     fn wrote(&mut self, stalls: bool) {
         self.waiting.wrote(stalls);
-        self.output.set(if stalls { STALLED_BYTES } else { 0 });
+        // TLS holds a copy.
+        let waiting = || STALLED_BYTES.min(2 * self.waiting.unflushed.load(Ordering::Relaxed));
+        self.output.set(if stalls { waiting() } else { 0 });
     }
 
     fn check(&self) -> io::Result<()> {

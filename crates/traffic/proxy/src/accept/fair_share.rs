@@ -1,10 +1,19 @@
 //! Shares a limited number of permits among clients. At the limit, the largest holder gives way to a smaller one.
+//!
+//! A newcomer first gets a provisional permit from a reserve, which costs nobody a connection. Only its first request
+//! makes another connection give way, by the [rule](crate::closing).
 
-use parking_lot::{Mutex, MutexGuard};
-use std::collections::{BTreeMap, BTreeSet};
+mod ledger;
+#[cfg(test)]
+mod tests;
+
+use crate::closing::Work;
+use ledger::Ledger;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use tokio_util::sync::CancellationToken;
 
 /// The first permits, up to this fraction of the limit, belong to no client. An ordinary load therefore takes no lock.
@@ -47,6 +56,7 @@ pub(crate) struct Applicant {
 /// The permits of one kind.
 #[derive(Default)]
 pub(crate) struct FairShare {
+    /// Number of permits that are not provisional.
     open: AtomicU32,
     holders: Mutex<Holders>,
 }
@@ -54,56 +64,143 @@ pub(crate) struct FairShare {
 #[derive(Default)]
 struct Holders {
     next_id: u64,
-    owners: BTreeMap<u64, ClientKey>,
-    permits: BTreeMap<ClientKey, BTreeMap<u64, CancellationToken>>,
-    by_count: BTreeSet<(usize, ClientKey)>,
+    /// The permits that are not revoked.
+    permits: BTreeMap<u64, (ClientKey, Arc<Usage>)>,
+    provisional: Ledger,
+    confirmed: Ledger,
+    /// The confirmed permits that may have no work. A search removes the others, so that a request needs no lock.
+    idle: Ledger,
     /// Number of permits that are revoked and not yet dropped.
     leaving: u32,
+}
+
+/// The state of a permit that belongs to a client.
+struct Usage {
+    id: u64,
+    share: Arc<FairShare>,
+    /// The limit at the time of the application.
+    max: u32,
+    revoked: CancellationToken,
+    /// Number of running requests and tunnels.
+    running: AtomicU32,
+    is_tunnel: AtomicBool,
+    is_provisional: AtomicBool,
+    is_listed_as_idle: AtomicBool,
 }
 
 /// One connection or request, counted until dropped.
 pub(crate) struct SharePermit {
     share: Arc<FairShare>,
-    tracked: Option<(u64, CancellationToken)>,
+    tracked: Option<Arc<Usage>>,
+}
+
+/// Marks a permit as working until dropped.
+pub(crate) struct WorkGuard(Arc<Usage>);
+
+impl Usage {
+    fn work(&self) -> Work {
+        match (self.running.load(Ordering::SeqCst), self.is_tunnel.load(Ordering::Relaxed)) {
+            (0, _) => Work::None,
+            (_, false) => Work::Request,
+            (_, true) => Work::Tunnel,
+        }
+    }
 }
 
 impl Holders {
-    fn insert(&mut self, client: ClientKey, id: u64, revoked: CancellationToken) {
-        let own = self.permits.entry(client).or_default();
-        self.by_count.remove(&(own.len(), client));
-        own.insert(id, revoked);
-        self.by_count.insert((own.len(), client));
-        self.owners.insert(id, client);
-    }
-
-    fn remove(&mut self, id: u64) -> Option<CancellationToken> {
-        let client = self.owners.remove(&id)?;
-        let own = self.permits.get_mut(&client)?;
-        self.by_count.remove(&(own.len(), client));
-        let revoked = own.remove(&id);
-        if own.is_empty() {
-            self.permits.remove(&client);
+    fn insert(&mut self, client: ClientKey, usage: Arc<Usage>) {
+        if usage.is_provisional.load(Ordering::Relaxed) {
+            self.provisional.insert(client, usage.id);
         } else {
-            self.by_count.insert((own.len(), client));
+            usage.is_listed_as_idle.store(true, Ordering::SeqCst);
+            self.confirmed.insert(client, usage.id);
+            self.idle.insert(client, usage.id);
         }
-        revoked
+        self.permits.insert(usage.id, (client, usage));
     }
 
-    fn track(&mut self, client: ClientKey) -> (u64, CancellationToken) {
-        let revoked = CancellationToken::new();
-        self.next_id += 1;
-        self.insert(client, self.next_id, revoked.clone());
-        (self.next_id, revoked)
+    fn remove(&mut self, id: u64) -> Option<Arc<Usage>> {
+        let (client, usage) = self.permits.remove(&id)?;
+        for ledger in [&mut self.provisional, &mut self.confirmed, &mut self.idle] {
+            ledger.remove(client, id);
+        }
+        Some(usage)
+    }
+
+    /// At most `leaving_max` revoked permits exceed the limit while they close.
+    fn revoke(&mut self, id: u64, leaving_max: u32) -> Option<()> {
+        (self.leaving < leaving_max).then(|| self.remove(id))??.revoked.cancel();
+        self.leaving += 1;
+        Some(())
+    }
+
+    /// Returns the largest holder, if it has clearly more than the applicant.
+    fn larger_than(&self, applicant: Applicant) -> Option<ClientKey> {
+        let own = if applicant.is_proxy { 0 } else { self.confirmed.count(applicant.key) };
+        let (count, largest) = self.confirmed.largest()?;
+        (count >= own + own / 4 + LEAD_MIN && largest != applicant.key).then_some(largest)
+    }
+
+    /// Returns the oldest permit without work, of the client that has the most.
+    fn idle_permit(&mut self) -> Option<u64> {
+        loop {
+            let (_, client) = self.idle.largest()?;
+            let id = self.idle.of(client).next()?;
+            let (_, usage) = self.permits.get(&id)?;
+            // In this order, a request that ends meanwhile lists its permit again.
+            usage.is_listed_as_idle.store(false, Ordering::SeqCst);
+            if usage.work() == Work::None {
+                usage.is_listed_as_idle.store(true, Ordering::SeqCst);
+                return Some(id);
+            }
+            self.idle.remove(client, id);
+        }
+    }
+
+    /// Returns the permit that gives way to the applicant.
+    fn victim(&mut self, applicant: Applicant) -> Option<u64> {
+        let largest = self.larger_than(applicant)?;
+        self.idle_permit().or_else(|| {
+            self.confirmed
+                .of(largest)
+                .rev()
+                .min_by_key(|id| self.permits.get(id).map(|(_, usage)| usage.work()))
+        })
     }
 }
 
 impl FairShare {
-    fn holders(&self) -> MutexGuard<'_, Holders> {
-        self.holders.lock()
-    }
-
     pub(crate) fn open(&self) -> u32 {
         self.open.load(Ordering::Relaxed)
+    }
+
+    /// Counts one more permit if there is room, and returns the former count.
+    fn count_below(&self, max: u32) -> Option<u32> {
+        self.open
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |open| (open < max).then(|| open + 1))
+            .ok()
+    }
+
+    fn track(
+        self: &Arc<Self>,
+        holders: &mut Holders,
+        client: ClientKey,
+        max: u32,
+        is_provisional: bool,
+    ) -> SharePermit {
+        holders.next_id += 1;
+        let usage = Arc::new(Usage {
+            id: holders.next_id,
+            share: Arc::clone(self),
+            max,
+            revoked: CancellationToken::new(),
+            running: AtomicU32::new(0),
+            is_tunnel: AtomicBool::new(false),
+            is_provisional: AtomicBool::new(is_provisional),
+            is_listed_as_idle: AtomicBool::new(false),
+        });
+        holders.insert(client, Arc::clone(&usage));
+        SharePermit { share: Arc::clone(self), tracked: Some(usage) }
     }
 
     /// Takes a free permit.
@@ -112,35 +209,37 @@ impl FairShare {
         max: u32,
         client: impl FnOnce() -> Option<ClientKey>,
     ) -> Option<SharePermit> {
-        let raise = |open| (open < max).then(|| open + 1);
-        let before = self.open.fetch_update(Ordering::AcqRel, Ordering::Acquire, raise).ok()?;
-        let client = (before >= max / UNTRACKED_FRACTION).then(client).flatten();
-        Some(SharePermit {
-            share: Arc::clone(self),
-            tracked: client.map(|client| self.holders().track(client)),
+        let before = self.count_below(max)?;
+        Some(match (before >= max / UNTRACKED_FRACTION).then(client).flatten() {
+            Some(client) => self.track(&mut self.holders.lock(), client, max, false),
+            None => SharePermit { share: Arc::clone(self), tracked: None },
         })
     }
 
-    /// Takes over the newest permit of the largest holder, if that one has clearly more than the applicant.
-    /// At most `leaving_max` revoked permits exceed the limit while they close.
-    pub(crate) fn take_over(self: &Arc<Self>, applicant: Applicant, leaving_max: u32) -> Option<SharePermit> {
-        let mut holders = self.holders();
-        let own =
-            holders.permits.get(&applicant.key).filter(|_| !applicant.is_proxy).map_or(0, BTreeMap::len);
-        let (count, largest) = *holders.by_count.last()?;
-        if count < own + own / 4 + LEAD_MIN || largest == applicant.key || holders.leaving >= leaving_max {
-            return None;
+    /// Takes one of `reserve` provisional permits, if the applicant is a node or a larger client could give way.
+    /// If none is free, the client with the most of them loses its oldest.
+    pub(crate) fn take_provisional(
+        self: &Arc<Self>,
+        applicant: Applicant,
+        is_node: bool,
+        max: u32,
+        reserve: u32,
+    ) -> Option<SharePermit> {
+        let mut holders = self.holders.lock();
+        if !is_node {
+            holders.larger_than(applicant)?;
         }
-        let newest = *holders.permits.get(&largest)?.last_key_value()?.0;
-        holders.remove(newest)?.cancel();
-        holders.leaving += 1;
-        self.open.fetch_add(1, Ordering::AcqRel);
-        Some(SharePermit { share: Arc::clone(self), tracked: Some(holders.track(applicant.key)) })
+        if holders.provisional.len() >= reserve as usize {
+            let (_, largest) = holders.provisional.largest().filter(|(_, it)| *it != applicant.key)?;
+            let oldest = holders.provisional.of(largest).next()?;
+            holders.revoke(oldest, reserve)?;
+        }
+        Some(self.track(&mut holders, applicant.key, max, true))
     }
 
     /// Returns the largest holder, if it has a quarter of the permits.
     pub(crate) fn dominant(&self) -> Option<ClientKey> {
-        let (count, client) = *self.holders().by_count.last()?;
+        let (count, client) = self.holders.lock().confirmed.largest()?;
         (4 * count >= self.open() as usize).then_some(client)
     }
 }
@@ -148,70 +247,74 @@ impl FairShare {
 impl SharePermit {
     /// Counts the permit for the client that a proxy has named.
     pub(crate) fn assign(&self, client: ClientKey) {
-        let Some((id, _)) = self.tracked else { return };
-        let mut holders = self.share.holders();
-        if let Some(revoked) = holders.remove(id) {
-            holders.insert(client, id, revoked);
+        let Some(usage) = &self.tracked else { return };
+        let mut holders = self.share.holders.lock();
+        if let Some(usage) = holders.remove(usage.id) {
+            holders.insert(client, usage);
         }
+    }
+
+    pub(crate) fn is_provisional(&self) -> bool {
+        self.tracked.as_ref().is_some_and(|usage| usage.is_provisional.load(Ordering::Relaxed))
+    }
+
+    /// Makes a provisional permit a real one. Returns whether another had to give way, or `None` if none can.
+    pub(crate) fn confirm(&self, leaving_max: u32) -> Option<bool> {
+        let (usage, mut holders) = (self.tracked.as_ref()?, self.share.holders.lock());
+        let key = holders.permits.get(&usage.id)?.0;
+        let is_full = self.share.count_below(usage.max).is_none();
+        if is_full {
+            let victim = holders.victim(Applicant { key, is_proxy: false })?;
+            holders.revoke(victim, leaving_max)?;
+            self.share.open.fetch_add(1, Ordering::AcqRel);
+        }
+        holders.remove(usage.id);
+        usage.is_provisional.store(false, Ordering::Relaxed);
+        holders.insert(key, Arc::clone(usage));
+        Some(is_full)
+    }
+
+    /// Records a request or a tunnel, which gives way only after the connections without one.
+    pub(crate) fn begin(&self, work: Work) -> Option<WorkGuard> {
+        let usage = self.tracked.as_ref()?;
+        usage.running.fetch_add(1, Ordering::SeqCst);
+        usage.is_tunnel.store(work == Work::Tunnel, Ordering::Relaxed);
+        Some(WorkGuard(Arc::clone(usage)))
     }
 
     /// Completes when the holder must give way.
     pub(crate) async fn revoked(&self) {
         match &self.tracked {
-            Some((_, revoked)) => revoked.cancelled().await,
+            Some(usage) => usage.revoked.cancelled().await,
             None => std::future::pending().await,
         }
     }
+}
 
-    #[cfg(test)]
-    fn is_revoked(&self) -> bool {
-        self.tracked.as_ref().is_some_and(|(_, revoked)| revoked.is_cancelled())
+impl Drop for WorkGuard {
+    fn drop(&mut self) {
+        let usage = &self.0;
+        if usage.running.fetch_sub(1, Ordering::SeqCst) == 1
+            && !usage.is_listed_as_idle.load(Ordering::SeqCst)
+        {
+            let mut holders = usage.share.holders.lock();
+            if let Some((client, usage)) = holders.permits.get(&usage.id).cloned() {
+                holders.insert(client, usage);
+            }
+        }
     }
 }
 
 impl Drop for SharePermit {
     fn drop(&mut self) {
-        if let Some((id, _)) = self.tracked {
-            let mut holders = self.share.holders();
-            if holders.remove(id).is_none() {
+        if let Some(usage) = &self.tracked {
+            let mut holders = self.share.holders.lock();
+            if holders.remove(usage.id).is_none() {
                 holders.leaving -= 1;
             }
         }
-        self.share.open.fetch_sub(1, Ordering::AcqRel);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Lets these addresses apply for 30 permits in turn. Returns the positions of those that hold one in the end.
-    fn holders(addresses: impl Iterator<Item = String>) -> Vec<usize> {
-        let (share, mut held) = (Arc::<FairShare>::default(), BTreeMap::new());
-        for (position, address) in addresses.enumerate() {
-            let key = ClientKey::of(address.parse().unwrap());
-            let permit = share
-                .take(30, || Some(key))
-                .or_else(|| share.take_over(Applicant { key, is_proxy: false }, 1));
-            held.extend(permit.map(|permit| (position, permit)));
-            held.retain(|_, permit| !permit.is_revoked());
+        if !self.is_provisional() {
+            self.share.open.fetch_sub(1, Ordering::AcqRel);
         }
-        let positions = held.into_keys().collect();
-        assert!(share.open() == 0 && share.dominant().is_none());
-        positions
-    }
-
-    #[test]
-    fn the_largest_network_loses_its_newest_permits() {
-        let network = |number| (0..40).map(move |host| format!("fd00:0:0:{number}::{host}"));
-        assert_eq!(
-            holders(network(1).chain(network(2)).chain(network(1))),
-            (0..23).chain(40..47).collect::<Vec<_>>()
-        );
-    }
-
-    #[test]
-    fn ordinary_clients_never_give_way() {
-        assert_eq!(holders((0..60).map(|n| format!("::ffff:10.0.0.{}", n / 6))), (0..30).collect::<Vec<_>>());
     }
 }

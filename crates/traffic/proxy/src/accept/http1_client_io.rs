@@ -5,7 +5,7 @@ use super::client_io::ClientTimeouts;
 use super::client_stream::ClientStream;
 use super::read_ahead::read_and;
 use super::target_encoder::TargetEncoder;
-use crate::runtime::memory::Charge;
+use crate::runtime::memory::{Charge, SLOW_READ_BYTES};
 use bytes::{Buf, Bytes};
 use std::io;
 use std::pin::Pin;
@@ -31,8 +31,10 @@ pub(crate) struct Http1ClientIo {
     /// Output from the outbox that has not been written yet.
     unwritten: Bytes,
     linger: Option<Pin<Box<Sleep>>>,
-    /// Bytes of the current request, up to the size of hyper's buffer.
+    /// The most bytes of the current request that were in hyper's buffer at once.
     received: usize,
+    /// The same for all requests. An idle connection keeps that buffer.
+    buffer_used: usize,
     buffer_bytes: usize,
     input: Charge,
 }
@@ -42,6 +44,7 @@ impl Http1ClientIo {
         Self {
             stream,
             received: 0,
+            buffer_used: 0,
             buffer_bytes,
             input: shared.memory.charge(0),
             shared,
@@ -54,6 +57,7 @@ impl Http1ClientIo {
 
     /// Returns the stream of an upgraded connection and its unread input, which begins with `buffered`.
     pub(crate) fn into_parts(self, buffered: Bytes) -> (ClientStream, Bytes) {
+        self.shared.unflushed.store(0, Ordering::Relaxed);
         let unread = if self.unread.is_empty() { buffered } else { [buffered, self.unread].concat().into() };
         (self.stream, unread)
     }
@@ -74,9 +78,17 @@ impl AsyncRead for Http1ClientIo {
         let (this, before) = (self.get_mut(), buf.filled().len());
         if this.shared.is_idle() {
             this.received = 0;
+            this.input.set(this.buffer_used);
         }
+        let is_body = this.encoder.is_within_body();
         if this.unread.is_empty() {
-            ready!(Pin::new(&mut this.stream).poll_read(cx, buf))?;
+            match (buf.remaining() > SLOW_READ_BYTES).then(|| this.shared.memory.read_limit()).flatten() {
+                None => ready!(Pin::new(&mut this.stream).poll_read(cx, buf))?,
+                limit => ready!(read_and(cx, &mut this.stream, limit, |_, read| {
+                    buf.put_slice(read);
+                    Poll::Ready(Ok(()))
+                }))?,
+            }
             if let Some(encoded) = this.encoder.encode(&buf.filled()[before..]) {
                 this.unread = encoded.into();
                 buf.set_filled(before);
@@ -85,7 +97,11 @@ impl AsyncRead for Http1ClientIo {
         if !this.unread.is_empty() {
             buf.put_slice(&this.unread.split_to(this.unread.len().min(buf.remaining())));
         }
-        this.received = (this.received + buf.filled().len() - before).min(this.buffer_bytes);
+        // A head collects in the buffer, and a body passes through it.
+        let count = buf.filled().len() - before;
+        this.received =
+            if is_body { this.received.max(count) } else { this.received + count }.min(this.buffer_bytes);
+        this.buffer_used = this.buffer_used.max(this.received);
         this.input.raise(INPUT_COPIES * this.received);
         Poll::Ready(Ok(()))
     }
@@ -114,13 +130,16 @@ impl AsyncWrite for Http1ClientIo {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if this.shared.outbox.poll_flushed().is_ready() {
-            return Pin::new(&mut this.stream).poll_flush(cx);
+            ready!(Pin::new(&mut this.stream).poll_flush(cx))?;
+            this.shared.unflushed.store(0, Ordering::Relaxed);
+            return Poll::Ready(Ok(()));
         }
         ready!(this.poll_unwritten(cx))?;
         let queued = std::mem::take(&mut *this.shared.outbox.bytes.lock());
         this.unwritten = queued.into();
         ready!(this.poll_unwritten(cx))?;
         ready!(Pin::new(&mut this.stream).poll_flush(cx))?;
+        this.shared.unflushed.store(0, Ordering::Relaxed);
         this.shared.outbox.is_pending.store(false, Ordering::Relaxed);
         cx.waker().wake_by_ref();
         Poll::Ready(Ok(()))
@@ -136,7 +155,7 @@ impl AsyncWrite for Http1ClientIo {
         if this.encoder.is_within_body() {
             let linger = this.linger.get_or_insert_with(|| Box::pin(sleep(LINGER)));
             while linger.as_mut().poll(cx).is_pending()
-                && ready!(read_and(cx, &mut this.stream, |_, read| Poll::Ready(Ok(!read.is_empty()))))?
+                && ready!(read_and(cx, &mut this.stream, None, |_, read| Poll::Ready(Ok(!read.is_empty()))))?
             {
             }
         }

@@ -28,23 +28,31 @@ thread_local! {
 pub(crate) fn read_and<R: AsyncRead + Unpin, T>(
     cx: &mut Context<'_>,
     reader: &mut R,
+    limit: Option<usize>,
     then: impl FnOnce(&mut Context<'_>, &[u8]) -> Poll<io::Result<T>>,
 ) -> Poll<io::Result<T>> {
     READ_INTO.with_borrow_mut(|buffer| {
-        let mut buffer = ReadBuf::new(buffer);
+        let mut buffer = ReadBuf::new(&mut buffer[..limit.unwrap_or(READ_BYTES)]);
         ready!(Pin::new(reader).poll_read(cx, &mut buffer))?;
         then(cx, buffer.filled())
     })
 }
 
 /// Reads once and appends to `read`. Returns the number of bytes, which is zero at end of stream. `expected`
-/// is the remaining length, if known.
+/// is the remaining length, if known. `limit` is that of a client that is slowed down.
 pub(crate) fn read_some<R: AsyncRead + Unpin>(
     cx: &mut Context<'_>,
     reader: &mut R,
     read: &mut Bytes,
     expected: Option<u64>,
+    limit: Option<usize>,
 ) -> Poll<io::Result<usize>> {
+    if limit.is_some() {
+        return read_and(cx, reader, limit, |_, more| {
+            *read = [read, more].concat().into();
+            Poll::Ready(Ok(more.len()))
+        });
+    }
     if let Some(expected) = expected.filter(|expected| read.is_empty() && *expected >= LARGE) {
         let capacity =
             if expected >= DOWNLOAD { DOWNLOAD_READ_BYTES } else { READ_BYTES.min(expected as usize) };
@@ -86,7 +94,8 @@ mod tests {
             (DOWNLOAD - 1, 3 * READ_BYTES, READ_BYTES),
         ] {
             let (sent, mut read) = (vec![7; arrived], Bytes::new());
-            let count = poll_fn(|cx| read_some(cx, &mut &sent[..], &mut read, Some(expected))).await.unwrap();
+            let count =
+                poll_fn(|cx| read_some(cx, &mut &sent[..], &mut read, Some(expected), None)).await.unwrap();
             assert_eq!((count, BytesMut::from(read).capacity()), (kept, kept));
         }
     }
@@ -97,11 +106,11 @@ mod tests {
         for expected in [None, Some(10), Some(sent.len() as u64)] {
             let (mut reader, mut read, mut all) = (&sent[..], Bytes::new(), Vec::new());
             assert_eq!(
-                poll_fn(|cx| read_some(cx, &mut reader, &mut read, expected)).await.unwrap(),
+                poll_fn(|cx| read_some(cx, &mut reader, &mut read, expected, None)).await.unwrap(),
                 READ_BYTES
             );
             all.extend_from_slice(&read.split_to(READ_BYTES - 1));
-            while poll_fn(|cx| read_some(cx, &mut reader, &mut read, expected)).await.unwrap() > 0 {
+            while poll_fn(|cx| read_some(cx, &mut reader, &mut read, expected, None)).await.unwrap() > 0 {
                 all.extend_from_slice(&std::mem::take(&mut read));
             }
             assert_eq!(all, sent);

@@ -1,8 +1,20 @@
 //! Decides whether an unhealthy upstream is lost. Only the tunnels to a lost upstream are closed.
+//!
+//! A full accept queue looks like a dead host to a new connection. So while probes cannot connect, the kernel sends
+//! keep-alives on the open ones. The node reads whether they are acknowledged.
 
+use crate::exchange::streams::watch_closely;
+use crate::route::table::UpstreamLoad;
 use crate::runtime::timers::coarse_now;
+use parking_lot::Mutex;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::Context;
 use std::time::Duration;
+use tokio::sync::watch;
+use twinsite_connector::Stream;
 
 /// Time without any activity after which an upstream counts as hung. Socket.IO 4 clients give up after 45 s.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
@@ -25,9 +37,61 @@ pub(crate) struct LossDetector {
     /// Time of the last byte from it on any tunnel, in milliseconds of [`coarse_now`].
     last_byte: AtomicU64,
     lost: AtomicBool,
+    /// While probes cannot connect: the local and the remote address of each connection that sends keep-alives.
+    doubt: Mutex<Option<Vec<(SocketAddr, SocketAddr)>>>,
+}
+
+/// Lets the connection of a quiet stream give evidence, as a tunnel does.
+pub(crate) struct StreamWatcher {
+    load: Arc<UpstreamLoad>,
+    change: Pin<Box<dyn Future<Output = watch::Receiver<bool>>>>,
+}
+
+impl StreamWatcher {
+    pub(crate) fn new(load: &Arc<UpstreamLoad>) -> Self {
+        Self { load: Arc::clone(load), change: Box::pin(next_change(load.given_up.subscribe())) }
+    }
+
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>, stream: &Stream) {
+        while let std::task::Poll::Ready(changes) = self.change.as_mut().poll(cx) {
+            self.load.loss.follow_doubt(stream);
+            self.change = Box::pin(next_change(changes));
+        }
+    }
+}
+
+async fn next_change(mut changes: watch::Receiver<bool>) -> watch::Receiver<bool> {
+    changes.changed().await.ok(); // the watcher keeps the sender alive
+    changes
 }
 
 impl LossDetector {
+    /// Begins or ends a doubt. Returns whether that is a change, which the open connections must then follow.
+    pub(crate) fn set_doubt(&self, is_doubted: bool) -> bool {
+        let mut doubt = self.doubt.lock();
+        let is_change = doubt.is_some() != is_doubted;
+        if is_change {
+            *doubt = is_doubted.then(Vec::new);
+        }
+        is_change
+    }
+
+    /// Starts or stops the keep-alives on a connection to the upstream.
+    pub(crate) fn follow_doubt(&self, stream: &Stream) {
+        let is_doubted = self.doubt.lock().is_some();
+        if let Some((ends, watched)) = watch_closely(stream, is_doubted).zip(self.doubt.lock().as_mut()) {
+            watched.push(ends);
+        }
+    }
+
+    /// Returns some of the connections that send keep-alives. Each call returns others, because some may have ended.
+    pub(crate) fn watched(&self, count: usize) -> Vec<(SocketAddr, SocketAddr)> {
+        self.doubt
+            .lock()
+            .as_ref()
+            .map_or_else(Vec::new, |watched| fastrand::choose_multiple(watched.iter().copied(), count))
+    }
+
     /// Records that a tunnel received data from the upstream.
     pub(crate) fn received(&self, now: Duration) {
         let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);

@@ -23,8 +23,7 @@ pub(crate) struct Affinity {
     cookie: AffinityCookie,
     /// Key of the Socket.IO session that the request continues.
     sid: Option<RoomKey>,
-    /// Whether the request opens a Socket.IO session.
-    is_handshake: bool,
+    is_socket_io: bool,
 }
 
 impl Affinity {
@@ -37,9 +36,14 @@ impl Affinity {
     ) -> Self {
         let query = uri.query().unwrap_or_default();
         let sid = parameter(query, "sid").map(|sid| sid::key(cluster, &sid));
-        let is_handshake = sid.is_none() && parameter(query, "EIO").is_some();
+        let is_socket_io = parameter(query, "EIO").is_some();
         let name = if mode == Sticky::Websocket { "twinsite-websocket" } else { "twinsite-upstream" };
-        Self { mode, cookie: AffinityCookie::read(name, scheme, headers), sid, is_handshake }
+        Self { mode, cookie: AffinityCookie::read(name, scheme, headers), sid, is_socket_io }
+    }
+
+    /// Whether the request opens a Socket.IO session.
+    const fn is_handshake(&self) -> bool {
+        self.is_socket_io && self.sid.is_none()
     }
 
     /// The preferred upstream, if there is a usable one.
@@ -49,9 +53,15 @@ impl Affinity {
         table: &'t RoutingTable,
         route: &Route,
     ) -> Option<&'t Upstream> {
+        // One cookie serves all tabs, so it cannot know the instance of each session.
+        if let Some(sid) = self.sid.filter(|_| self.is_socket_io || self.mode == Sticky::Sid)
+            && let Some(name) = core.sids.find(sid, &*core.rooms).await
+            && let Some(issuer) = table.of_route(route, &name).filter(|upstream| !upstream.load.is_lost())
+        {
+            return Some(issuer);
+        }
         if self.mode == Sticky::Sid {
-            let name = core.sids.find(self.sid?, &*core.rooms).await?;
-            return table.of_route(route, &name).filter(|upstream| !upstream.load.is_lost());
+            return None;
         }
         let mut entries = self.cookie.entries();
         let (entry, upstream) =
@@ -74,7 +84,7 @@ impl Affinity {
         upstream: &Upstream,
         response: &mut Response<()>,
     ) -> bool {
-        let opens = self.is_handshake || response.status() == StatusCode::SWITCHING_PROTOCOLS;
+        let opens = self.is_handshake() || response.status() == StatusCode::SWITCHING_PROTOCOLS;
         let entry = match (self.mode, room) {
             (Sticky::Cookie, _) => Entry::Upstream(upstream.id),
             // The polls of a meeting in another tab must not divert a login.
@@ -88,9 +98,9 @@ impl Affinity {
         true
     }
 
-    /// The reader of a handshake's response body, if the route sticks by `sid`.
+    /// The reader of a handshake's response body.
     pub(crate) fn recorder(&self, core: &Core, upstream: &Upstream) -> Option<Box<SidRecorder>> {
-        (self.mode == Sticky::Sid && self.is_handshake).then(|| {
+        self.is_handshake().then(|| {
             Box::new(SidRecorder::new(
                 Arc::clone(&core.sids),
                 core.options.cluster.clone(),

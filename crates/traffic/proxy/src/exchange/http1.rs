@@ -53,6 +53,8 @@ pub(crate) struct Http1Connection {
     keeps_alive: bool,
     /// How long the connection may be idle before the next request. A response can shorten it.
     pub(crate) idle_max: Duration,
+    /// Maximum number of bytes per read, while the client is slowed down.
+    pub(crate) read_limit: Option<usize>,
     /// Timer for the response head. It is reused across requests, so that it is rarely reset.
     head_timer: LazyTimer,
     /// The response timeout.
@@ -95,6 +97,7 @@ impl Http1Connection {
             framing: Framing::Ended,
             keeps_alive: true,
             idle_max: IDLE_MAX,
+            read_limit: None,
             head_timer: LazyTimer::default(),
             limit: Duration::ZERO,
         })
@@ -186,7 +189,7 @@ impl Http1Connection {
     /// Reads more bytes. End of stream is an error.
     fn poll_more(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let expected = self.framing.left();
-        if ready!(read_some(cx, &mut self.stream, &mut self.read, expected))? == 0 {
+        if ready!(read_some(cx, &mut self.stream, &mut self.read, expected, self.read_limit))? == 0 {
             return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
         }
         Poll::Ready(Ok(()))
@@ -227,6 +230,10 @@ impl Http1Connection {
     /// Returns the number of bytes that were received and not yet passed on.
     pub(crate) const fn buffered(&self) -> usize {
         self.read.len()
+    }
+
+    pub(crate) const fn stream(&self) -> &Stream {
+        &self.stream
     }
 
     /// Whether another request can be sent.

@@ -23,7 +23,8 @@ impl Exchange {
         upstream: &Upstream,
         asked_at: Instant,
     ) -> Result<UpstreamResponse, UpstreamError> {
-        connection.idle_max = upstream.idle_max;
+        (connection.idle_max, connection.read_limit) =
+            (upstream.idle_max, self.attached.waiting.memory.read_limit());
         let body = self.request.body.take();
         let UpstreamRequest { method, target, headers, .. } = &self.request;
         let head = http1::RequestHead { method, target, headers };

@@ -2,7 +2,9 @@
 
 use http::{HeaderMap, header};
 use socket2::{SockRef, TcpKeepalive};
+use std::net::SocketAddr;
 use std::time::Duration;
+use tokio::net::TcpStream;
 use twinsite_connector::{HttpVersion, Socket, Stream};
 
 /// The default of `response_timeout` and `body_idle_timeout`. Only another value applies to a quiet stream.
@@ -24,13 +26,29 @@ pub(crate) fn may_be_quiet(headers: &HeaderMap) -> bool {
     is_grpc(headers) || has_type(headers, b"text/event-stream")
 }
 
-/// Makes the kernel end a connection to a host that has vanished. gRPC servers would close it after a few pings.
-pub(crate) fn watch_upstream(stream: &Stream, version: HttpVersion) {
+fn tcp_socket(stream: &Stream) -> Option<&TcpStream> {
     let socket = match stream {
         Stream::Left(socket) => socket,
         Stream::Right(tls) => tls.get_ref().0,
     };
-    let Socket::Left(socket) = socket else { return };
+    if let Socket::Left(socket) = socket { Some(socket) } else { None }
+}
+
+/// Makes the kernel send a keep-alive each second, or returns to its default. Returns the local and the remote address.
+pub(crate) fn watch_closely(stream: &Stream, is_close: bool) -> Option<(SocketAddr, SocketAddr)> {
+    const SECOND: Duration = Duration::from_secs(1);
+    // So many may fail that the kernel closes nothing before the probes have decided.
+    let (time, interval, retries) =
+        if is_close { (SECOND, SECOND, 120) } else { (DEFAULT_TIMEOUT, 75 * SECOND, 9) };
+    let socket = tcp_socket(stream)?;
+    let keepalive = TcpKeepalive::new().with_time(time).with_interval(interval).with_retries(retries);
+    SockRef::from(socket).set_tcp_keepalive(&keepalive).ok()?;
+    socket.local_addr().ok().zip(socket.peer_addr().ok())
+}
+
+/// Makes the kernel end a connection to a host that has vanished. gRPC servers would close it after a few pings.
+pub(crate) fn watch_upstream(stream: &Stream, version: HttpVersion) {
+    let Some(socket) = tcp_socket(stream) else { return };
     let socket = SockRef::from(socket);
     // These calls fail only if the socket is already broken.
     if version == HttpVersion::Http2 {

@@ -11,9 +11,9 @@ impl Proxy {
         self.inner.outcomes.review(&self.inner.table.load())
     }
 
-    /// Returns one line with cause and remedy while the node rejects clients at one of its limits.
+    /// Returns one line with cause and remedy while the node rejects clients at one of its limits, or clients guess passwords.
     pub fn overload(&self) -> Option<String> {
-        self.inner.admission.overload.describe()
+        self.inner.admission.overload.describe().or_else(|| self.inner.passwords.describe_guessing())
     }
 
     /// Returns the number of connections to upstreams that have found no free port on this host.

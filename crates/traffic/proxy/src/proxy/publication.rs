@@ -50,6 +50,20 @@ impl Proxy {
         reviews.changed.extend(affected);
     }
 
+    /// Says whether the probes of an upstream fail to connect. While they do, its tunnels and quiet streams send keep-alives.
+    /// Returns the local and the remote address of a few of those.
+    pub fn doubt_upstream(
+        &self,
+        name: &UpstreamName,
+        is_doubted: bool,
+    ) -> Vec<(std::net::SocketAddr, std::net::SocketAddr)> {
+        const SAMPLE: usize = 8;
+        let table = self.inner.table.load();
+        let Some(load) = table.upstream(name).map(|upstream| &upstream.load) else { return Vec::new() };
+        load.given_up.send_if_modified(|_| load.loss.set_doubt(is_doubted));
+        load.loss.watched(SAMPLE)
+    }
+
     /// Checks unhealthy upstreams against this node's probe results, and closes the tunnels to those that are gone or hung.
     /// Call it several times a second, with the upstreams that were `probed` meanwhile.
     pub fn review_upstreams<'a>(

@@ -3,9 +3,10 @@
 use super::compress::Encoder;
 use super::files::FileBody;
 use crate::accept::client_body::BodyError;
+use crate::accept::fair_share::WorkGuard;
 use crate::accept::group::CountGuard;
 use crate::accept::http2::StreamState;
-use crate::accept::read_ahead::READ_BYTES;
+use crate::balance::loss::StreamWatcher;
 use crate::balance::sticky::SidRecorder;
 use crate::exchange::http1::Http1Connection;
 use crate::exchange::pool::{PoolReturn, STREAM_WINDOW_BYTES, StreamGuard};
@@ -25,6 +26,7 @@ use std::fmt::Display;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -63,6 +65,7 @@ impl RequestAccounting {
 
 /// Guards and counters that live as long as the response.
 pub(crate) struct ResponseGuards {
+    pub(crate) _work: Option<WorkGuard>,
     /// None before a route is found.
     pub(crate) counting: Option<RequestAccounting>,
     pub(crate) request: Option<CountGuard>,
@@ -81,6 +84,18 @@ impl ResponseGuards {
             Some(stream) => stream.send_interim(response),
             None => self.waiting.outbox.send_interim(cx, &response),
         }
+    }
+
+    /// Returns the limit of the next read. A client that is slowed down must first take the earlier data.
+    #[inline]
+    fn poll_read_limit(&self, cx: &Context<'_>) -> Poll<Option<usize>> {
+        let (waiting, limit) = (&self.waiting, self.waiting.memory.read_limit());
+        if limit.is_some() && self.stream.is_none() && waiting.unflushed.load(Ordering::Relaxed) > 0 {
+            ready!(waiting.outbox.poll_flushed());
+            waiting.outbox.request_flush(cx);
+            return Poll::Pending;
+        }
+        Poll::Ready(limit)
     }
 
     /// Adds the reason for a failure to the access log entry.
@@ -125,8 +140,8 @@ enum Source {
     Upstream {
         from: UpstreamBody,
         silence: IdleTimeout,
-        /// Whether silence ends the body only if its upstream is lost.
-        may_be_quiet: bool,
+        /// Set if silence ends the body only when its upstream is lost.
+        quiet: Option<Box<StreamWatcher>>,
         backlog: Option<Charge>,
     },
     /// The upstream's body has failed. The error is held back until the earlier data has been written.
@@ -143,11 +158,18 @@ pub(crate) enum UpstreamBody {
 }
 
 impl UpstreamBody {
-    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseBodyError>>> {
+    fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+        limit: Option<usize>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ResponseBodyError>>> {
         match self {
             Self::Http1(None) => Poll::Ready(None),
             Self::File(file) => file.poll_frame(cx).map_err(Into::into),
-            Self::Http1(Some((connection, _))) => connection.poll_frame(cx).map_err(Into::into),
+            Self::Http1(Some((connection, _))) => {
+                connection.read_limit = limit;
+                connection.poll_frame(cx).map_err(Into::into)
+            }
             Self::Http2(inner, _) => Pin::new(inner).poll_frame(cx).map_err(Into::into),
         }
     }
@@ -161,7 +183,7 @@ impl UpstreamBody {
             Self::Http2(inner, _) => {
                 within(inner.size_hint().upper().unwrap_or(u64::MAX), STREAM_WINDOW_BYTES as usize)
             }
-            Self::File(file) => 2 * within(file.left, READ_BYTES),
+            Self::File(file) => 2 * within(file.left, file.read_bytes),
         };
         match backlog {
             Some(charge) if matches!(self, Self::File(_)) => charge.raise(bytes),
@@ -211,17 +233,15 @@ impl ResponseBody {
         from.give_back_at_end();
         let (silence, mut backlog) = (IdleTimeout::new(silence), None);
         from.charge_backlog(&mut backlog, &attached);
-        Self {
-            source: Source::Upstream { from, silence, may_be_quiet: false, backlog },
-            encoding: None,
-            attached,
-        }
+        Self { source: Source::Upstream { from, silence, quiet: None, backlog }, encoding: None, attached }
     }
 
     /// Lets the body be quiet for as long as its upstream lives.
     pub(crate) fn allow_silence(&mut self) {
-        if let Source::Upstream { silence, may_be_quiet, .. } = &mut self.source {
-            (*silence, *may_be_quiet) = (IdleTimeout::new(crate::exchange::streams::CHECK_AFTER), true);
+        if let Source::Upstream { silence, quiet, .. } = &mut self.source {
+            *silence = IdleTimeout::new(crate::exchange::streams::CHECK_AFTER);
+            *quiet =
+                self.attached.upstream.as_ref().map(|upstream| Box::new(StreamWatcher::new(&upstream.load)));
         }
     }
 }
@@ -251,13 +271,17 @@ impl ResponseBody {
     fn poll_source(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseBodyError>>> {
         match &mut self.source {
             Source::Own(full) => Pin::new(full).poll_frame(cx).map_err(|never| match never {}),
-            Source::Upstream { from, silence, may_be_quiet, backlog } => {
-                let frame = if let Poll::Ready(frame) = from.poll_frame(cx) {
+            Source::Upstream { from, silence, quiet, backlog } => {
+                let limit = ready!(self.attached.poll_read_limit(cx));
+                let frame = if let Poll::Ready(frame) = from.poll_frame(cx, limit) {
                     frame
                 } else {
-                    *backlog = None;
+                    backlog.take_if(|_| !matches!(from, UpstreamBody::File(_)));
+                    if let (Some(quiet), UpstreamBody::Http1(Some((connection, _)))) = (&mut *quiet, &*from) {
+                        quiet.poll(cx, connection.stream());
+                    }
                     ready!(silence.poll_expired(cx));
-                    while *may_be_quiet
+                    while quiet.is_some()
                         && self.attached.upstream.as_ref().is_some_and(|it| !it.load.is_lost())
                     {
                         silence.reset();
@@ -359,6 +383,11 @@ impl Body for ResponseBody {
             }
             if let Some(stream) = &this.attached.stream {
                 stream.start();
+            } else {
+                this.attached
+                    .waiting
+                    .unflushed
+                    .fetch_add(frame.data_ref().map_or(0, Bytes::len), Ordering::Relaxed);
             }
         }
         frame

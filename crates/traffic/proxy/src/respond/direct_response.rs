@@ -31,6 +31,8 @@ pub(crate) enum RequestError {
     TooManyPasswords,
     #[error("the upstream is at its limit of connections; try again soon")]
     UpstreamFull,
+    #[error("this server is at its limit of connections; try again soon")]
+    NodeFull,
     #[error("the request body is too large")]
     TooLarge,
     #[error("the rest of the body did not come")]
@@ -77,6 +79,7 @@ impl RequestError {
             Self::Unfinished => StatusCode::REQUEST_TIMEOUT,
             // Not 429, because the limit is the node's and other clients may have used it up.
             Self::NoUpstream
+            | Self::NodeFull
             | Self::UpstreamFull
             | Self::RoomUnavailable
             | Self::RoomRefused
@@ -94,6 +97,7 @@ impl RequestError {
             | Self::RoomRefused
             | Self::TooManyNewRooms
             | Self::UpstreamFull
+            | Self::NodeFull
             | Self::TooManyPasswords
             | Self::Unreachable => Some(Duration::from_secs(1)),
             _ => None,
@@ -105,6 +109,7 @@ impl RequestError {
         matches!(
             self,
             Self::NoHost
+                | Self::NodeFull
                 | Self::Method
                 | Self::HeadTooLarge
                 | Self::TooLarge

@@ -10,9 +10,11 @@ pub(crate) use lookup::{FileLookups, real_paths};
 
 use super::compress;
 use crate::accept::admission::LogThrottle;
+use crate::accept::read_ahead::READ_BYTES;
 use crate::options::ProxyOptions;
 use crate::route::match_input::MatchInput;
 use crate::route::rewrite::encode_path;
+use crate::runtime::memory::{Charge, MemoryAccount};
 use body::FileSource;
 use http::header::{self, HeaderMap, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Uri};
@@ -41,6 +43,9 @@ pub(crate) struct FileRequest {
     path: String,
     /// The target as the client sent it.
     original: Uri,
+    read_bytes: usize,
+    /// Counts the buffers in advance, so that the next request of a burst sees them.
+    _charge: Charge,
 }
 
 /// The file that answers a request.
@@ -62,8 +67,12 @@ impl FileServer {
         self: &Arc<Self>,
         facts: &MatchInput<'_>,
         options: &Arc<ProxyOptions>,
+        memory: &Arc<MemoryAccount>,
     ) -> FileRequest {
+        let read_bytes = memory.read_limit().unwrap_or(READ_BYTES);
         FileRequest {
+            read_bytes,
+            _charge: memory.charge(2 * read_bytes),
             server: Arc::clone(self),
             options: Arc::clone(options),
             method: facts.method.clone(),
@@ -196,7 +205,13 @@ impl FileRequest {
             .headers()
             .get(header::CONTENT_LENGTH)
             .and_then(|length| length.to_str().ok()?.parse().ok());
-        Ok(response.map(|source| length.map(|left| FileBody { source: FileSource::Selected(source), left })))
+        Ok(response.map(|source| {
+            length.map(|left| FileBody {
+                source: FileSource::Selected(source),
+                left,
+                read_bytes: self.read_bytes,
+            })
+        }))
     }
 
     /// Returns the redirect that adds the slash to a directory, or removes it from a file, so that relative links work.
@@ -218,7 +233,8 @@ impl FileRequest {
     /// Opens the file. `tower-http` ignores `If-Range`, so an outdated range is requested again as a whole (RFC 9110
     /// section 13.1.5).
     async fn open_range(&self, file: &Entry) -> io::Result<Response<ServeFileSystemResponseBody>> {
-        let mut service = ServeFile::new(&file.path).ignore_multi_range_requests(true);
+        let mut service =
+            ServeFile::new(&file.path).with_buf_chunk_size(self.read_bytes).ignore_multi_range_requests(true);
         let mut request = Request::new(());
         (*request.method_mut(), *request.headers_mut()) = (self.method.clone(), self.headers.clone());
         // An unknown unit must be ignored (RFC 9110 section 14.2).

@@ -1,46 +1,36 @@
 //! Passwords of a route (RFC 7617).
-//!
-//! A check of a hash is slow on purpose. The node therefore remembers right passwords, and runs one check at a time.
 
-use crate::accept::fair_share::ClientKey;
-use aws_lc_rs::constant_time::verify_slices_are_equal;
-use aws_lc_rs::digest::{Digest, SHA256, digest};
+mod checker;
+
+pub(crate) use checker::PasswordChecker;
+
+use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
-use tokio::sync::Mutex;
+use std::sync::Arc;
 use twinsite_model::spec::BasicAuthSpec;
 
 /// bcrypt ignores the rest of a longer password.
 const PASSWORD_BYTES_MAX: usize = 72;
-/// Number of queues among which clients are spread. The queues take turns.
-const QUEUES: usize = 1_024;
-/// Maximum wait for a check.
-const WAIT_MAX: Duration = Duration::from_secs(20);
+
+type Key = [u8; 32];
 
 /// The users of a route.
 #[derive(Debug)]
 pub(crate) struct BasicAuth {
     challenge: HeaderValue,
-    users: BTreeMap<Vec<u8>, Arc<Account>>,
-}
-
-#[derive(Debug)]
-struct Account {
-    hash: String,
-    /// A fast, salted digest of the right password, once a client has sent it.
-    accepted: OnceLock<Digest>,
+    /// The hash of each user.
+    users: BTreeMap<Vec<u8>, Arc<str>>,
 }
 
 /// The credentials of a request.
 pub(crate) struct Login {
     /// For an unknown user, that of another user. The check then takes the same time, and fails.
-    account: Arc<Account>,
+    hash: Arc<str>,
+    user: Vec<u8>,
     is_known_user: bool,
     password: Vec<u8>,
 }
@@ -48,10 +38,13 @@ pub(crate) struct Login {
 impl BasicAuth {
     pub(crate) fn new(spec: &BasicAuthSpec) -> Self {
         let challenge = format!("Basic realm=\"{}\"", spec.realm.as_deref().unwrap_or("restricted"));
-        let account = |hash: &String| Arc::new(Account { hash: hash.clone(), accepted: OnceLock::new() });
         Self {
             challenge: challenge.try_into().unwrap_or(HeaderValue::from_static("Basic")),
-            users: spec.users.iter().map(|(user, hash)| (user.clone().into_bytes(), account(hash))).collect(),
+            users: spec
+                .users
+                .iter()
+                .map(|(user, hash)| (user.clone().into_bytes(), without_spare_bits(hash)))
+                .collect(),
         }
     }
 
@@ -65,9 +58,11 @@ impl BasicAuth {
         let decoded = STANDARD.decode(encoded.trim()).ok()?;
         let mut parts = decoded.splitn(2, |byte| *byte == b':');
         // bcrypt repeats a password after a NUL, so several such passwords would fit one hash.
-        let (own, password) = (self.users.get(parts.next()?), parts.next().filter(|it| !it.contains(&0))?);
+        let (user, password) = (parts.next()?, parts.next().filter(|it| !it.contains(&0))?);
+        let own = self.users.get(user);
         Some(Login {
-            account: Arc::clone(own.or(self.users.values().next())?),
+            user: user.to_vec(),
+            hash: Arc::clone(own.or(self.users.values().next())?),
             is_known_user: own.is_some(),
             password: password[..password.len().min(PASSWORD_BYTES_MAX)].to_vec(),
         })
@@ -83,60 +78,37 @@ impl BasicAuth {
 }
 
 impl Login {
-    fn digest(&self) -> Digest {
-        digest(&SHA256, &[self.account.hash.as_bytes(), &self.password].concat())
+    /// Returns a fast digest of the hash and the password, salted by the hash. All routes and users with that hash share it.
+    fn key(&self) -> Key {
+        key_of(&[self.hash.as_bytes(), &self.password])
     }
 
-    /// Whether an earlier check has accepted these credentials.
-    pub(crate) fn is_accepted(&self) -> bool {
-        let is_same =
-            |known: &Digest| verify_slices_are_equal(known.as_ref(), self.digest().as_ref()).is_ok();
-        self.account.accepted.get().is_some_and(is_same) && self.is_known_user
+    /// Returns the key of a failed check. It includes the user, so that the time of a check shows no user's existence.
+    fn attempt_key(&self) -> Key {
+        key_of(&[&self.key(), &[u8::from(self.is_known_user)], &self.user])
     }
 
     /// Checks the password against the hash. It blocks.
     fn verify(&self) -> bool {
-        if !self.is_accepted() && bcrypt::verify(&self.password, &self.account.hash).unwrap_or(false) {
-            self.account.accepted.get_or_init(|| self.digest());
-        }
-        self.is_accepted()
+        bcrypt::verify(&self.password, &self.hash).unwrap_or(false) && self.is_known_user
     }
 }
 
-/// Runs the checks of a node. A client that guesses passwords waits behind its own guesses.
-pub(crate) struct PasswordChecker {
-    hasher: RandomState,
-    queues: Vec<Mutex<()>>,
-    running: Arc<Mutex<()>>,
+fn key_of(parts: &[&[u8]]) -> Key {
+    let mut key = Key::default();
+    key.copy_from_slice(digest(&SHA256, &parts.concat()).as_ref());
+    key
 }
 
-impl Default for PasswordChecker {
-    fn default() -> Self {
-        Self {
-            hasher: RandomState::new(),
-            queues: (0..QUEUES).map(|_| Mutex::new(())).collect(),
-            running: Arc::default(),
-        }
-    }
-}
-
-impl PasswordChecker {
-    /// Returns whether the credentials are right; `None` if the wait is too long.
-    pub(crate) async fn check(&self, client: ClientKey, login: Login) -> Option<bool> {
-        let checking = async {
-            let _first = self.queues[self.hasher.hash_one(client) as usize % QUEUES].lock().await;
-            if login.is_accepted() {
-                return Some(true);
-            }
-            let running = Arc::clone(&self.running).lock_owned().await;
-            let check = move || {
-                let _running = running; // held even if the client leaves
-                login.verify()
-            };
-            tokio::task::spawn_blocking(check).await.ok()
-        };
-        tokio::time::timeout(WAIT_MAX, checking).await.ok()?
-    }
+/// Clears the four spare bits at the end of a hash's salt. Other programs ignore them, and the crate `bcrypt` rejects them.
+fn without_spare_bits(hash: &str) -> Arc<str> {
+    const LAST_OF_SALT: usize = 28;
+    const DIGITS: &str = "./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
+    let digit =
+        hash.get(LAST_OF_SALT..=LAST_OF_SALT).and_then(|digit| DIGITS.find(digit)).map(|value| value & 0x30);
+    digit.map_or(hash.into(), |at| {
+        [&hash[..LAST_OF_SALT], &DIGITS[at..=at], &hash[LAST_OF_SALT + 1..]].concat().into()
+    })
 }
 
 #[cfg(test)]

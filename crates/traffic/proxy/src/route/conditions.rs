@@ -1,10 +1,10 @@
 //! Evaluates the `match` of a route.
 
-use super::match_input::MatchInput;
+use super::match_input::{FREE_BYTES, MatchInput};
 use super::rewrite;
 use super::route_patterns::HostPattern;
 use std::net::IpAddr;
-use twinsite_model::spec::{Cidr, MatchSpec, RegexPattern};
+use twinsite_model::spec::{Cidr, MatchSpec, Pattern, RegexPattern};
 
 impl MatchInput<'_> {
     /// Whether the request matches these conditions.
@@ -39,7 +39,7 @@ impl MatchInput<'_> {
             && any_or_empty(&wanted.hosts, |host| HostPattern::new(host).matches(self.host.name()))
             && is_within(self.origin.client, &wanted.client_ips)
             && is_within(self.connection, &wanted.remote_ips)
-            && any_or_empty(&wanted.paths, |glob| glob.matches(alias.folded_path()))
+            && any_or_empty(&wanted.paths, |glob| alias.path_matches(glob))
             && self.has_headers(wanted)
             && self.has_parameters(wanted)
             && wanted.path_regex.as_ref().is_none_or(|regex| alias.capture(regex))
@@ -52,35 +52,46 @@ impl MatchInput<'_> {
     }
 
     fn has_headers(&self, wanted: &MatchSpec) -> bool {
-        let values = |name: &String| {
-            // The `Host` header is absent in HTTP/2, and an absolute target overrides it.
-            let host = name.eq_ignore_ascii_case("host").then(|| self.host.with_port().as_bytes());
-            let lines = self.headers.get_all(name).into_iter().filter(move |_| host.is_none());
-            lines.map(http::HeaderValue::as_bytes).chain(host)
+        let has_text = |(name, pattern): (&String, &Pattern)| match pattern.searched_text() {
+            Some(text) => {
+                let text = text.to_ascii_lowercase();
+                self.folded_header(name)
+                    .iter()
+                    .any(|line| self.memo.may_scan(line.len()) && line.contains(&text))
+            }
+            None => self.header_lines(name).any(|line| pattern.matches_in_any_case(line)),
         };
         let fits = |(name, regex): (&String, &RegexPattern)| {
-            let texts = || values(name).map(String::from_utf8_lossy).filter(|text| regex.may_match(text));
-            self.memo.may_search(texts().map(|text| text.len()).sum())
-                && texts().any(|text| regex.compiled().is_match(&text))
+            // Short lines are free, so that many of them must count together.
+            let (folded, mut searched) = (self.folded_header(name), 0);
+            let lines = self.header_lines(name).zip(folded.iter());
+            let mut lines =
+                lines.filter(|(_, folded)| self.memo.may_scan(folded.len()) && regex.may_match(folded));
+            lines.any(|(line, _)| {
+                self.memo.may_search(line.len() + std::mem::replace(&mut searched, FREE_BYTES))
+                    && regex.compiled().is_match(&String::from_utf8_lossy(line))
+            })
         };
-        wanted
-            .headers
-            .iter()
-            .all(|(name, pattern)| values(name).any(|value| pattern.matches_in_any_case(value)))
-            && wanted.header_regex.iter().all(fits)
+        wanted.headers.iter().all(has_text) && wanted.header_regex.iter().all(fits)
     }
 
     fn has_parameters(&self, wanted: &MatchSpec) -> bool {
         wanted.query.iter().all(|(name, pattern)| {
             let values = self.parameter(name);
-            self.memo.may_search(values.len()) && values.iter().any(|value| pattern.matches(value))
+            let may_test =
+                |value: &String| pattern.searched_text().is_none() || self.memo.may_scan(value.len());
+            self.memo.may_search(values.len())
+                && values.iter().any(|value| may_test(value) && pattern.matches(value))
         })
     }
 
     /// Whether the path matches. If it does, its groups become the values of `{re.1}` and so on.
     fn capture(&self, regex: &RegexPattern) -> bool {
         let path = self.normal_path();
-        if !regex.may_match(path) || !self.memo.may_search(path.len()) {
+        if !self.memo.may_scan(path.len())
+            || !regex.may_match(self.folded_path())
+            || !self.memo.may_search(path.len())
+        {
             return false;
         }
         let Some(groups) = regex.compiled().captures(path) else { return false };

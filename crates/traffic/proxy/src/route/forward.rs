@@ -4,6 +4,7 @@ use super::client_address::Origin;
 use super::edits::{Edits, Values};
 use super::host::Host;
 use super::match_input::{MatchInput, PathSpellings, RequestMemo};
+use super::path_readings::has_segment;
 use super::request_checks;
 use super::rewrite;
 use super::route_options::UpstreamChoice;
@@ -13,6 +14,7 @@ use crate::accept::fair_share::ClientKey;
 use crate::accept::group::CounterKind;
 use crate::accept::http2::current_stream;
 use crate::balance::sticky::Affinity;
+use crate::closing::Work;
 use crate::exchange::headers;
 use crate::exchange::upload::RequestBody;
 use crate::exchange::upstream_headers::{ForwardedInfo, UpstreamHeaders};
@@ -74,6 +76,7 @@ fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<ClientBody>) -
     context.waiting.busy(began);
     let table = core.table();
     let attached = ResponseGuards {
+        _work: context.place.permit.share.begin(Work::Request),
         counting: None,
         request: Some(context.group.count(CounterKind::Request)),
         upstream: None,
@@ -195,6 +198,9 @@ impl Router<'_> {
             self.context.place.permit.share.assign(client);
             self.context.waiting.memory.assign(&self.core.admission, client, &self.table.limits);
         }
+        if !self.core.admission.confirm(&self.context.place.permit.share) {
+            return Err(self.log_unrouted(&request, origin, RequestError::NodeFull));
+        }
         memo.searched_bytes.set(0);
         let host = checked.map_err(|problem| self.log_unrouted(&request, origin, problem))?;
         let (method, uri, headers) = (request.method(), request.uri(), request.headers());
@@ -211,6 +217,11 @@ impl Router<'_> {
             spellings,
         };
         let place = self.table.route(&facts);
+        if has_segment(uri.path(), &[".", ".."])
+            && !place.is_some_and(|place| self.table.passes_dots(place, &facts))
+        {
+            return Err(self.log_unrouted(&request, origin, RequestError::DotSegment));
+        }
         let rewrites = place.map(|place| &self.table.routes[place].rewrites).filter(|all| !all.is_empty());
         let rewritten = rewrites.and_then(|rewrites| rewrite::apply(rewrites, &facts));
         if memo.is_too_costly() {
@@ -233,7 +244,7 @@ impl Router<'_> {
             let Some(login) = auth.login(headers).filter(|_| !memo.has_wrong_password) else {
                 return Ok(RoutingResult::error(place, auth.challenge()));
             };
-            if !login.is_accepted() {
+            if !self.core.passwords.is_accepted(&login) {
                 let client = ClientKey::of(origin.client);
                 return Ok(RoutingResult::Blocking(BlockingWork::Password(Box::new((
                     request, memo, client, login,
@@ -255,7 +266,7 @@ impl Router<'_> {
         if let Some(files) = &route.files {
             return Ok(RoutingResult::Blocking(BlockingWork::Serve(
                 place,
-                Box::new(files.request(&facts, &self.core.options)),
+                Box::new(files.request(&facts, &self.core.options, &self.context.waiting.memory)),
             )));
         }
         let max = route.body_bytes_max.unwrap_or(self.table.limits.body_bytes_max);

@@ -10,12 +10,15 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::IpAddr;
-use twinsite_model::spec::{Scheme, Template, Variable, fold_case, normalize_path};
+use std::sync::Arc;
+use twinsite_model::spec::{PathGlob, Scheme, Template, Variable, fold_case, normalize_path};
 
 /// Length up to which a text is searched without counting, so that ordinary requests pass any number of routes.
-const FREE_BYTES: usize = 512;
+pub(super) const FREE_BYTES: usize = 512;
 /// Maximum number of further bytes that the conditions of all routes search for one request.
 const SEARCHED_BYTES_MAX: usize = 128 * 1024;
+/// Factor by which a search for fixed text is faster than a regular expression.
+const SCAN_SPEED: usize = 64;
 /// Maximum length of a path that a regular expression rewrites.
 const REPLACED_BYTES_MAX: usize = 8 * 1024;
 
@@ -44,6 +47,8 @@ pub(crate) struct RequestMemo {
     /// Whether a rewrite has failed, so that no condition on its result can be trusted.
     pub(crate) is_unanswerable: Cell<bool>,
     pub(crate) searched_bytes: Cell<usize>,
+    /// The lines of some headers in lower case.
+    folded_headers: RefCell<BTreeMap<String, Arc<[String]>>>,
     /// Whether the request's password was checked, and is wrong.
     pub(crate) has_wrong_password: bool,
 }
@@ -53,6 +58,11 @@ impl RequestMemo {
     pub(crate) fn may_search(&self, bytes: usize) -> bool {
         self.searched_bytes.set(self.searched_bytes.get() + bytes.saturating_sub(FREE_BYTES));
         !self.is_too_costly()
+    }
+
+    /// Counts a search for fixed text, as for a wildcard. Returns whether it may run.
+    pub(crate) fn may_scan(&self, bytes: usize) -> bool {
+        self.may_search(FREE_BYTES + bytes.saturating_sub(FREE_BYTES) / SCAN_SPEED)
     }
 
     /// Returns whether a regular expression may replace its matches in a path. That work can grow with the square of the length.
@@ -98,6 +108,34 @@ impl MatchInput<'_> {
     pub(crate) fn folded_path(&self) -> &str {
         let path = self.normal_path();
         self.spellings.folded.get_or_init(|| if_changed(fold_case(path))).as_deref().unwrap_or(path)
+    }
+
+    /// Whether the decoded and cleaned path matches a pattern.
+    pub(crate) fn path_matches(&self, glob: &PathGlob) -> bool {
+        let path = self.folded_path();
+        (!glob.searches() || self.memo.may_scan(path.len())) && glob.matches(path)
+    }
+
+    /// Returns the lines of a header.
+    pub(crate) fn header_lines(&self, name: &str) -> impl Iterator<Item = &[u8]> {
+        // The `Host` header is absent in HTTP/2, and an absolute target overrides it.
+        let host = name.eq_ignore_ascii_case("host").then(|| self.host.with_port().as_bytes());
+        self.headers
+            .get_all(name)
+            .into_iter()
+            .filter(move |_| host.is_none())
+            .map(HeaderValue::as_bytes)
+            .chain(host)
+    }
+
+    /// Returns the lines of a header in lower case. They are converted once for all routes.
+    pub(crate) fn folded_header(&self, name: &str) -> Arc<[String]> {
+        let mut known = self.memo.folded_headers.borrow_mut();
+        known.get(name).cloned().unwrap_or_else(|| {
+            let lines =
+                self.header_lines(name).map(|line| String::from_utf8_lossy(line).to_ascii_lowercase());
+            Arc::clone(known.entry(name.to_owned()).or_insert(lines.collect()))
+        })
     }
 
     /// Returns the decoded values of a query parameter.

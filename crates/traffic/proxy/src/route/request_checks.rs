@@ -1,7 +1,6 @@
 //! The checks of a request head that the parsers leave to the proxy.
 
 use super::host::Host;
-use super::path_readings::has_segment;
 use crate::exchange::headers;
 use crate::respond::direct_response::RequestError;
 use http::{HeaderMap, Method, Request, Uri, Version, header};
@@ -23,10 +22,6 @@ pub(crate) fn check<B>(request: &mut Request<B>, head_bytes_max: u32) -> Result<
         }
         let target = Uri::try_from(format!("/{}", query.as_str()));
         *request.uri_mut() = target.map_err(|_| RequestError::MalformedTarget)?;
-    }
-    // Servers differ in whether and when they resolve these segments, so no route can know their meaning.
-    if has_segment(request.uri().path(), &[".", ".."]) {
-        return Err(RequestError::DotSegment);
     }
     Ok(host)
 }

@@ -84,7 +84,9 @@ fn step(rewrite: &RewriteSpec, facts: &MatchInput<'_>) -> Option<Uri> {
             let merged = if find.contains("//") { Cow::Borrowed(path) } else { clean_path(path) };
             replace_text(&merged, find, with, limit)?
         }
-        RewriteAction::ReplaceRegex(regex, _) if !regex.may_match(path) => path.to_owned(),
+        RewriteAction::ReplaceRegex(regex, _) if !regex.may_match(&path.to_ascii_lowercase()) => {
+            path.to_owned()
+        }
         RewriteAction::ReplaceRegex(..) if !facts.memo.may_replace(path) => return None,
         RewriteAction::ReplaceRegex(regex, with) => replace_matches(path, regex, with, limit)?,
     };

@@ -62,10 +62,10 @@ impl PathPattern {
         }
     }
 
-    pub(crate) fn matches<'p>(&self, path: &str, folded: impl FnOnce() -> &'p str) -> bool {
+    pub(crate) fn matches(&self, path: &str, matches_glob: impl FnOnce(&PathGlob) -> bool) -> bool {
         match self {
             // `OPTIONS *` has no path.
-            Self::Normalized(glob) => path.starts_with('/') && glob.matches(folded()),
+            Self::Normalized(glob) => path.starts_with('/') && matches_glob(glob),
             Self::Exact(exact) => path == exact,
             Self::Prefix(prefix) => path.starts_with(prefix.as_str()),
         }
@@ -86,7 +86,7 @@ mod tests {
         assert!(!host("*.example.org", "example.org"));
         assert!(!host("*.example.org", ".example.org"));
         assert!(!host("*.example.org", "badexample.org"));
-        let path = |pattern: &str, path: &str| PathPattern::new(pattern, false).matches(path, || "");
+        let path = |pattern: &str, path: &str| PathPattern::new(pattern, false).matches(path, |_| false);
         assert!(path("/health", "/health") && !path("/health", "/health/"));
         assert!(path("/socket.io/*", "/socket.io/") && !path("/socket.io/*", "/socket.io"));
         assert!(path("/*", "/"));

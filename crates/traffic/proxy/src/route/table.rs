@@ -174,6 +174,8 @@ pub(crate) struct Route {
     is_closed: bool,
     /// Whether it is closed, and takes only some paths. Only then can another name of a path match it.
     closes_paths: bool,
+    /// Whether it takes only some paths, by any condition.
+    reads_path: bool,
     /// The `path` of a closed route, for decoded paths.
     decoded_path: Option<PathPattern>,
     /// Conditions other than host and path, if there are any.
@@ -334,6 +336,7 @@ impl Route {
             is_closed,
             closes_paths: is_closed
                 && (spec.path != "/*" || spec.matches.required_tables().into_iter().any(names_paths)),
+            reads_path: spec.path != "/*" || reads_path(&spec.matches),
             matches: (!spec.matches.is_any()).then(|| spec.matches.clone()),
             rewrites: super::rewrite::of_route(spec),
             files: spec.files.as_ref().map(|files| Arc::new(FileServer::new(files))),
@@ -361,16 +364,27 @@ impl Route {
         }
     }
 
+    fn has_host(&self, host: &str) -> bool {
+        self.hosts.is_empty() || self.hosts.iter().any(|pattern| pattern.matches(host))
+    }
+
     /// Whether the route takes a request under the name `alias`, whose path is `path`.
     fn is_for(&self, host: &str, path: &str, facts: &MatchInput<'_>, alias: &MatchInput<'_>) -> bool {
-        let host_matches = self.hosts.is_empty() || self.hosts.iter().any(|pattern| pattern.matches(host));
-        let folded = || alias.folded_path();
+        let folded = |glob: &_| alias.path_matches(glob);
         let matches_decoded =
             |pattern: &PathPattern| path.starts_with('/') && pattern.matches(alias.normal_path(), folded);
-        host_matches
+        self.has_host(host)
             && (self.path.matches(path, folded) || self.decoded_path.as_ref().is_some_and(matches_decoded))
             && self.matches.as_ref().is_none_or(|wanted| facts.matches_as(alias, wanted))
     }
+}
+
+fn reads_path(table: &MatchSpec) -> bool {
+    !table.paths.is_empty()
+        || table.path_regex.is_some()
+        || table.file.is_some()
+        || !table.after_rewrite.is_empty()
+        || table.all.iter().chain(&table.not).any(reads_path)
 }
 
 fn edits(spec: &HeaderEdits) -> Option<Edits> {

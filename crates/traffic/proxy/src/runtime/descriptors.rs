@@ -77,7 +77,7 @@ impl Descriptors {
         self.for_clients().saturating_sub(connections.saturating_mul(OF_CONNECTION)).max(self.leaving_max())
     }
 
-    /// Maximum number of connections that have given way and are still closing.
+    /// Maximum number of connections that have given way and are still closing. As many may be provisional.
     pub(crate) const fn leaving_max(self) -> u32 {
         self.reserved() / 8
     }

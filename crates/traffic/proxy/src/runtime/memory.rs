@@ -1,16 +1,20 @@
 //! Limits the memory that the connections of one client hold in buffers.
 //!
-//! Each large buffer has a [`Charge`] with an estimate of its size. A connection whose charges raise its
-//! client above the limit is closed.
+//! Each large buffer has a [`Charge`] with an estimate of its size. From a quarter of the limit on, the client's
+//! connections pass data in small steps, and so hold little. Above the limit, they give way by the [rule](crate::closing).
 
 use crate::accept::admission::Admission;
 use crate::accept::fair_share::ClientKey;
+use crate::closing::Work;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use tokio::sync::Notify;
 use twinsite_model::spec::ProxySpec;
 
+/// Maximum number of bytes per read for a client that is slowed down.
+pub(crate) const SLOW_READ_BYTES: usize = 8 * 1024;
 /// A client's limit for each connection that the node allows, and the lowest limit.
 const BYTES_PER_CONNECTION: usize = 50 * 1024;
 const LIMIT_MIN: usize = 64 << 20;
@@ -21,17 +25,86 @@ const ENTRY_BYTES: usize = 512;
 
 /// The bytes that each client holds.
 #[derive(Default)]
-pub(crate) struct MemoryLedger(Mutex<BTreeMap<ClientKey, usize>>);
+pub(crate) struct MemoryLedger {
+    clients: Mutex<BTreeMap<ClientKey, ClientMemory>>,
+    /// Number of clients that are slowed down. While there is none, a read takes no lock.
+    slowed: AtomicUsize,
+}
+
+#[derive(Default)]
+struct ClientMemory {
+    /// The sum over `connections`.
+    bytes: usize,
+    is_slowed: bool,
+    /// The connections that hold memory and are not closing, by the address of their state.
+    connections: BTreeMap<usize, (usize, Arc<ConnectionState>)>,
+}
+
+/// The part of a connection that the other connections of its client see.
+#[derive(Default)]
+pub(crate) struct ConnectionState {
+    pub(crate) has_request: AtomicBool,
+    /// Whether output waits for the client, also after the end of its request.
+    pub(crate) is_stalled: AtomicBool,
+    pub(crate) is_tunnel: AtomicBool,
+    must_close: AtomicBool,
+    exceeded: Notify,
+}
+
+impl ConnectionState {
+    fn work(&self) -> Work {
+        let is = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
+        match (is(&self.is_tunnel), is(&self.has_request) || is(&self.is_stalled)) {
+            (true, _) => Work::Tunnel,
+            (false, true) => Work::Request,
+            (false, false) => Work::None,
+        }
+    }
+}
+
+impl ClientMemory {
+    /// Closes the connection with the least work, and among those the largest.
+    fn close_one(&mut self) -> Option<()> {
+        let rank = |(bytes, state): &(usize, Arc<ConnectionState>)| (state.work(), std::cmp::Reverse(*bytes));
+        let key = *self.connections.iter().min_by_key(|(_, connection)| rank(connection))?.0;
+        let (bytes, state) = self.connections.remove(&key)?;
+        self.bytes -= bytes;
+        state.must_close.store(true, Ordering::Relaxed);
+        state.exceeded.notify_one();
+        Some(())
+    }
+}
 
 impl MemoryLedger {
-    /// Replaces one connection's part of a client's bytes, and returns their new sum.
-    fn replace(&self, client: ClientKey, old: usize, new: usize) -> usize {
-        let mut clients = self.0.lock();
-        let sum = clients.remove(&client).unwrap_or(0) + new - old;
-        if sum > 0 {
-            clients.insert(client, sum);
+    /// Replaces one connection's part of its client's bytes.
+    fn set(&self, owner: &Owner, bytes: usize) {
+        let mut clients = self.clients.lock();
+        let (client, key) = (clients.entry(owner.client).or_default(), Arc::as_ptr(&owner.state).addr());
+        client.bytes -= client.connections.remove(&key).map_or(0, |(old, _)| old);
+        if bytes > 0 && !owner.state.must_close.load(Ordering::Relaxed) {
+            client.connections.insert(key, (bytes, Arc::clone(&owner.state)));
+            client.bytes += bytes;
         }
-        sum
+        while client.bytes > owner.limit && client.close_one().is_some() {}
+        let is_slowed = client.bytes >= owner.limit / 4;
+        match (std::mem::replace(&mut client.is_slowed, is_slowed), is_slowed) {
+            (false, true) => drop(self.slowed.fetch_add(1, Ordering::Relaxed)),
+            (true, false) => drop(self.slowed.fetch_sub(1, Ordering::Relaxed)),
+            _ => {}
+        }
+        if client.bytes == 0 {
+            clients.remove(&owner.client);
+        }
+    }
+
+    /// Whether a client holds at least this fraction of its limit, which must be a quarter or more.
+    fn holds(&self, owner: &Owner, fraction: usize) -> bool {
+        self.slowed.load(Ordering::Relaxed) > 0
+            && self
+                .clients
+                .lock()
+                .get(&owner.client)
+                .is_some_and(|client| client.bytes >= owner.limit / fraction)
     }
 }
 
@@ -39,7 +112,7 @@ impl MemoryLedger {
 #[derive(Default)]
 pub(crate) struct MemoryAccount {
     balance: Mutex<Balance>,
-    exceeded: Notify,
+    pub(crate) state: Arc<ConnectionState>,
 }
 
 #[derive(Default)]
@@ -55,6 +128,7 @@ struct Balance {
 struct Owner {
     admission: Arc<Admission>,
     client: ClientKey,
+    state: Arc<ConnectionState>,
     limit: usize,
     bytes: usize,
 }
@@ -62,7 +136,7 @@ struct Owner {
 impl Drop for Owner {
     fn drop(&mut self) {
         if self.bytes > 0 {
-            self.admission.memory.replace(self.client, self.bytes, 0);
+            self.admission.memory.set(self, 0);
         }
     }
 }
@@ -81,7 +155,13 @@ impl MemoryAccount {
     /// Counts the connection for this client from now on.
     pub(crate) fn assign(&self, admission: &Arc<Admission>, client: ClientKey, limits: &ProxySpec) {
         let limit = (limits.connections_max as usize).saturating_mul(BYTES_PER_CONNECTION).max(LIMIT_MIN);
-        let owner = Owner { admission: Arc::clone(admission), client, limit, bytes: 0 };
+        let owner = Owner {
+            admission: Arc::clone(admission),
+            client,
+            state: Arc::clone(&self.state),
+            limit,
+            bytes: 0,
+        };
         self.update(|balance| balance.owner = Some(owner));
     }
 
@@ -97,13 +177,22 @@ impl MemoryAccount {
 
     /// Whether the client holds less than half of its limit, so that optional buffers are allowed.
     pub(crate) fn has_room(&self) -> bool {
-        let balance = self.balance();
-        balance.owner.as_ref().is_none_or(|it| it.admission.memory.replace(it.client, 0, 0) < it.limit / 2)
+        !self.holds(2)
+    }
+
+    /// Returns the maximum number of bytes per read, if the client is slowed down.
+    #[inline]
+    pub(crate) fn read_limit(&self) -> Option<usize> {
+        self.holds(4).then_some(SLOW_READ_BYTES)
+    }
+
+    fn holds(&self, fraction: usize) -> bool {
+        self.balance().owner.as_ref().is_some_and(|owner| owner.admission.memory.holds(owner, fraction))
     }
 
     /// Completes when the connection must be closed.
     pub(crate) async fn exceeded(&self) {
-        self.exceeded.notified().await;
+        self.state.exceeded.notified().await;
         let balance = self.balance();
         if let Some(owner) = &balance.owner {
             owner.admission.record_memory_excess(owner.client);
@@ -115,10 +204,8 @@ impl MemoryAccount {
         change(&mut balance);
         let new = (balance.bytes + balance.charges_peak * ENTRY_BYTES) / STEP_BYTES * STEP_BYTES;
         if let Some(owner) = balance.owner.as_mut().filter(|owner| owner.bytes != new) {
-            let old = std::mem::replace(&mut owner.bytes, new);
-            if owner.admission.memory.replace(owner.client, old, new) > owner.limit && new > old {
-                self.exceeded.notify_one();
-            }
+            owner.bytes = new;
+            owner.admission.memory.set(owner, new);
         }
     }
 }
@@ -131,6 +218,10 @@ pub(crate) struct Charge {
 }
 
 impl Charge {
+    pub(crate) fn account(&self) -> &MemoryAccount {
+        &self.account
+    }
+
     #[inline]
     pub(crate) fn set(&mut self, bytes: usize) {
         if bytes != self.bytes {
@@ -152,5 +243,38 @@ impl Drop for Charge {
             balance.bytes -= self.bytes;
             balance.charges -= 1;
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::descriptors::Descriptors;
+
+    #[test]
+    fn a_client_is_slowed_down_then_loses_idle_connections_and_its_calls_last() {
+        let (admission, limits) =
+            (Admission::new(Descriptors::now()), ProxySpec { connections_max: 1, ..ProxySpec::default() });
+        let open = |work, mebibytes: usize| {
+            let account = Arc::<MemoryAccount>::default();
+            account.assign(&admission, ClientKey::of([10, 0, 0, 1].into()), &limits);
+            account.state.has_request.store(work == Work::Request, Ordering::Relaxed);
+            account.state.is_tunnel.store(work == Work::Tunnel, Ordering::Relaxed);
+            account.charge(mebibytes << 20)
+        };
+        let mut call = open(Work::Tunnel, 15);
+        assert_eq!(call.account.read_limit(), None);
+        let (request, idle) = (open(Work::Request, 20), open(Work::None, 10));
+        assert_eq!(call.account.read_limit(), Some(SLOW_READ_BYTES));
+        for (mebibytes, closed) in
+            [(34, [false; 3]), (35, [true, false, false]), (45, [true, true, false]), (65, [true; 3])]
+        {
+            call.set(mebibytes << 20);
+            assert_eq!(
+                [&idle, &request, &call].map(|it| it.account.state.must_close.load(Ordering::Relaxed)),
+                closed
+            );
+        }
+        assert!(admission.memory.clients.lock().is_empty() && call.account.read_limit().is_none());
     }
 }

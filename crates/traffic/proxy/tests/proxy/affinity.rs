@@ -216,3 +216,35 @@ async fn a_sid_is_valid_at_every_node() {
         assert_sticks(bench, &format!("/web/?EIO=4&sid={home}"), "", &home).await;
     }
 }
+
+#[tokio::test]
+async fn a_session_stays_with_its_issuer_whatever_the_cookie_says() {
+    let issuer = async |name: &'static str| {
+        let respond = move |mut stream: tokio::net::TcpStream| async move {
+            read_until(&mut stream, b"\r\n\r\n").await;
+            let response = format!(
+                "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 14\r\n\r\n0{{\"sid\":\"{name}\"}}"
+            );
+            drop(stream.write_all(response.as_bytes()).await);
+        };
+        (name, scripted(respond).await)
+    };
+    let bench = node(&[issuer("one").await, issuer("two").await], Some(Sticky::Websocket)).await;
+    let (opened, mut cookie) = (visit(&bench, "/web/?EIO=4", "").await.0, String::new());
+    for room in 0..12 {
+        cookie = visit(&bench, &format!("/rooms/?roomId={room}"), &cookie).await.1.unwrap();
+        assert_eq!(visit(&bench, &format!("/web/?EIO=4&sid={}", &opened[9..12]), &cookie).await.0, opened);
+    }
+}
+
+#[tokio::test]
+async fn a_doubt_about_an_upstream_makes_its_tunnels_witnesses_and_closes_none() {
+    let upstreams = pair().await;
+    let bench = node(&upstreams, None).await;
+    let (mut socket, upstream) = join(&bench, ROOM).await;
+    let witnesses = |is_doubted| bench.proxy.doubt_upstream(&name(&upstream), is_doubted);
+    until("the tunnel sends keep-alives", || !witnesses(true).is_empty()).await;
+    assert!(upstreams.iter().any(|(name, address)| *name == upstream && *address == witnesses(true)[0].1));
+    assert_eq!(witnesses(false), []);
+    assert_open(&mut socket).await;
+}

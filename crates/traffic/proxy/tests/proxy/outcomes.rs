@@ -82,7 +82,13 @@ async fn only_the_failures_of_real_clients_are_a_fault() {
             stream.write_all(b"HTTP/1.1 500 Broken\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").await,
         );
     });
-    let upstreams = [("broken", broken.await), ("hung", hung().await)];
+    let hung = scripted(|mut stream| async move {
+        if read_until(&mut stream, b"\r\n\r\n").await.starts_with(b"GET /chat?before") {
+            drop(stream.write_all(b"HTTP/1.1 204 Done\r\nconnection: close\r\n\r\n").await);
+        }
+        drop(stream.read_to_end(&mut Vec::new()).await);
+    });
+    let upstreams = [("broken", broken.await), ("hung", hung.await)];
     let routes = "{ name = 'shop', path = '/shop', upstreams = ['broken'] }, \
                   { name = 'chat', path = '/chat', upstreams = ['hung'] }, \
                   { name = 'closed', path = '/closed', respond.status = 503 }";
@@ -108,7 +114,15 @@ async fn only_the_failures_of_real_clients_are_a_fault() {
         proxy.enable_tls(&[&certificate]).await;
         let cluster = is_node.then_some(proxy.own.ip()).into_iter().collect();
         proxy.proxy.set_networks(twinsite_proxy::OwnNetworks { cluster, ..Default::default() });
+        for _ in 0..10 {
+            ask(proxy.own, &get("/chat?before")).await;
+        }
         proxies.push((proxy, None));
+    }
+    // The route has been prompt for a whole sample, which each core passes on once a second.
+    sleep(Duration::from_millis(1_500)).await;
+    for (proxy, _) in &proxies {
+        assert_eq!(proxy.proxy.review_requests(), None);
     }
     let (mut clients, mut rounds_left) = (JoinSet::new(), 4);
     let sending = async {

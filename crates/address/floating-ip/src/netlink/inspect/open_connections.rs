@@ -49,6 +49,13 @@ pub fn sending_connections(address: IpAddr) -> io::Result<Vec<OpenConnection>> {
     list(&BTreeSet::from([address]), states, |response| connection(response).filter(|it| it.bytes_queued > 0))
 }
 
+/// Returns the time since the peer of an established connection last acknowledged a packet. It blocks too.
+pub fn last_ack_age(local: SocketAddr, peer: SocketAddr) -> io::Result<Option<Duration>> {
+    let read =
+        |response: &InetResponse| Some(connection(response).filter(|it| it.peer == peer)?.last_ack_age);
+    Ok(list_at_port(&BTreeSet::from([local.ip()]), local.port(), StateFlags::ESTABLISHED, read)?.pop())
+}
+
 /// Returns the age of each handshake at a local address that has not lost a packet yet. It blocks too.
 pub(crate) fn handshake_ages(address: IpAddr) -> io::Result<Vec<Duration>> {
     list(&BTreeSet::from([address]), StateFlags::SYN_RECV, |response| match response.header.timer {
@@ -62,12 +69,23 @@ fn list<T>(
     states: StateFlags,
     read: impl Fn(&InetResponse) -> Option<T>,
 ) -> io::Result<Vec<T>> {
+    list_at_port(addresses, 0, states, read)
+}
+
+/// The local port 0 stands for all.
+fn list_at_port<T>(
+    addresses: &BTreeSet<IpAddr>,
+    source_port: u16,
+    states: StateFlags,
+    read: impl Fn(&InetResponse) -> Option<T>,
+) -> io::Result<Vec<T>> {
     let (mut socket, mut found) = (NetlinkSocket::open(NETLINK_SOCK_DIAG)?, Vec::new());
     for (family, socket_id) in [(AF_INET, SocketId::new_v4()), (AF_INET6, SocketId::new_v6())] {
         if addresses.iter().all(|address| address.is_ipv4() != (family == AF_INET)) {
             continue;
         }
         let (extensions, states) = (ExtensionFlags::INFO, states.clone());
+        let socket_id = SocketId { source_port, ..socket_id };
         let request = InetRequest { family, protocol: IPPROTO_TCP, extensions, states, socket_id };
         for response in socket.list(SockDiagMessage::InetRequest(request))? {
             if let SockDiagMessage::InetResponse(response) = response

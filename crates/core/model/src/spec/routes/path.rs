@@ -72,6 +72,11 @@ pub struct PathGlob {
 pub struct PathGlobError(&'static str);
 
 impl PathGlob {
+    /// Whether a match takes longer for a longer path.
+    pub fn searches(&self) -> bool {
+        self.is_by_segment || (self.folded.starts_with('*') && self.folded[1..].ends_with('*'))
+    }
+
     /// Whether a path matches. It must have passed [`normalize_path`] and [`fold_case`].
     pub fn matches(&self, path: &str) -> bool {
         if !self.is_by_segment {

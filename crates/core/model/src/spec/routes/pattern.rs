@@ -24,6 +24,11 @@ pub enum PatternError {
 }
 
 impl Pattern {
+    /// Returns the text between two stars, for which a match searches the whole value.
+    pub fn searched_text(&self) -> Option<&str> {
+        (self.open_at_begin && self.open_at_end).then_some(&self.text)
+    }
+
     /// Whether a text matches, case-sensitively.
     pub fn matches(&self, text: &str) -> bool {
         match (self.open_at_begin, self.open_at_end) {

@@ -1,6 +1,6 @@
 //! Regular expressions in routes.
 
-use regex_syntax::ast::{Ast, parse::Parser};
+use regex_syntax::ast::{Ast, Flag, parse::Parser};
 use serde::{Deserialize, Serialize};
 
 /// Maximum length of an expression, in bytes.
@@ -13,7 +13,7 @@ const COMPILED_BYTES_MAX: usize = 64 * 1_024;
 #[serde(try_from = "String", into = "String")]
 pub struct RegexPattern {
     compiled: regex_lite::Regex,
-    /// Texts that every match contains.
+    /// ASCII texts in lower case, which every match contains in some case.
     literals: Box<[String]>,
 }
 
@@ -28,18 +28,27 @@ impl RegexPattern {
         &self.compiled
     }
 
-    /// Whether a text has the fixed parts of the expression. This is much faster than a search.
-    pub fn may_match(&self, text: &str) -> bool {
-        self.literals.iter().all(|literal| text.contains(literal))
+    /// Whether a text in lower case has the fixed parts of the expression. This is much faster than a search.
+    pub fn may_match(&self, folded: &str) -> bool {
+        self.literals.iter().all(|literal| folded.contains(literal))
     }
 }
 
-/// Returns the runs of fixed characters outside all groups. Flags change their meaning, so they end the search.
+/// Returns the runs of fixed characters outside all groups. The flag `x` changes their meaning, so it ends the search.
 fn literals(written: &str) -> Box<[String]> {
     let Ok(Ast::Concat(sequence)) = &Parser::new().parse(written) else { return Box::default() };
-    let parts = sequence.asts.iter().take_while(|part| !matches!(part, Ast::Flags(_)));
-    let fixed: Vec<_> =
-        parts.map(|part| if let Ast::Literal(it) = part { Some(it.c) } else { None }).collect();
+    let parts = sequence.asts.iter().take_while(
+        |part| !matches!(part, Ast::Flags(set) if set.flags.flag_state(Flag::IgnoreWhitespace).is_some()),
+    );
+    let fixed: Vec<_> = parts
+        .map(|part| {
+            if let Ast::Literal(it) = part {
+                it.c.is_ascii().then(|| it.c.to_ascii_lowercase())
+            } else {
+                None
+            }
+        })
+        .collect();
     fixed
         .split(Option::is_none)
         .filter(|run| !run.is_empty())
@@ -85,7 +94,7 @@ mod tests {
             texts in proptest::collection::vec("[abA. ]{0,5}", 20),
         ) {
             if let Ok(regex) = RegexPattern::try_from(written) {
-                assert!(texts.iter().all(|text| regex.may_match(text) || !regex.compiled().is_match(text)));
+                assert!(texts.iter().all(|text| regex.may_match(&text.to_ascii_lowercase()) || !regex.compiled().is_match(text)));
             }
         }
     }

@@ -97,8 +97,14 @@ mod tests {
         let mut votes = VoteSource::new(me, probes.subscribe());
         let probe = |name: &UpstreamName, gone: bool| {
             let (probed_at, responded_at) = (Instant::now(), Instant::now());
-            let status =
-                HealthStatus { healthy: !gone, gone, detail: String::new(), probed_at, responded_at };
+            let status = HealthStatus {
+                healthy: !gone,
+                gone,
+                may_be_busy: false,
+                detail: String::new(),
+                probed_at,
+                responded_at,
+            };
             probes.send_modify(|all| drop(all.insert(name.clone(), status)));
         };
         for name in &local {

@@ -2,6 +2,7 @@
 //! show where rooms are. In return, the proxy learns from the probes which unhealthy upstreams are gone or
 //! hung.
 
+use super::busy_upstreams::Doubts;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +26,7 @@ pub(crate) async fn run(proxy: Proxy, probes: Arc<UpstreamProbes>, sessions: Ses
     let mut live = tokio::time::interval(LIVE_EVERY);
     let (opinions, mut reviews) = (probes.opinions(), tokio::time::interval(REVIEW_INTERVAL));
     reviews.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut reviewed = HealthStatuses::new();
+    let (mut reviewed, mut doubts) = (HealthStatuses::new(), Doubts::default());
     loop {
         record_success();
         tokio::select! {
@@ -37,6 +38,7 @@ pub(crate) async fn run(proxy: Proxy, probes: Arc<UpstreamProbes>, sessions: Ses
             _ = live.tick() => report_live_rooms(&proxy, &sessions),
             _ = reviews.tick() => {
                 let before = std::mem::replace(&mut reviewed, opinions.borrow().clone());
+                doubts.review(&proxy, &probes, &before, &reviewed);
                 review(&proxy, &before, &reviewed);
             }
             event = rooms.next() => match event {

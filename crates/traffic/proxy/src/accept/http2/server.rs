@@ -11,6 +11,7 @@ use super::{RESETS_MAX, STREAMS_MAX, StreamBuffers};
 use crate::accept::client_body::ClientBody;
 use crate::accept::client_stream::ClientStream;
 use crate::accept::rejections;
+use crate::closing::Work;
 use crate::runtime::context::{Context, Core};
 use bytes::Bytes;
 use h2::server::{Builder, Connection, Handshake};
@@ -99,6 +100,7 @@ impl Http2Server {
             let stream = respond(Rc::clone(&self.core), Rc::clone(&self.context), buffers, request, reply);
             let stream = with_stall_timeout(stream);
             drop(tokio::task::spawn_local(async move {
+                let _work = permit.begin(Work::Request);
                 tokio::select! {
                     biased;
                     () = stream => {}

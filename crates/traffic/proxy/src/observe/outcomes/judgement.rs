@@ -20,8 +20,8 @@ const FAULT_SHARE: usize = 3;
 const RECOVERY_SHARE: usize = 6;
 /// Unanswered requests are failures only if they outnumber the responses by this factor. Otherwise they are long polls.
 const SILENCE_FACTOR: u32 = 4;
-/// A route with this many responses in a window, and no unanswered request, is not meant for long polls.
-const PROMPT_RESPONSES_MIN: u32 = 10;
+/// A route with this many prompt responses in a row is not meant for long polls.
+const PROMPT_RESPONSES_MIN: i64 = 10;
 
 /// A scope in which clients fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,8 +38,8 @@ pub(super) struct OutcomeJudge {
     seconds: VecDeque<OutcomeSample>,
     /// The oldest fault comes first.
     failing: Vec<FailingScope>,
-    /// The scopes that have been seen to answer every request.
-    prompt: BTreeSet<OutcomeScope>,
+    /// The prompt responses of each scope, less its unanswered requests. A scope that was prompt once stays so.
+    prompt_responses: BTreeMap<OutcomeScope, i64>,
 }
 
 /// The outcomes of one client in one scope.
@@ -56,7 +56,7 @@ type Clients = BTreeMap<IpAddr, ClientHistory>;
 impl OutcomeJudge {
     /// Forgets the scopes of removed routes and upstreams.
     pub(super) fn retain(&mut self, exists: impl Fn(OutcomeScope) -> bool) {
-        self.prompt.retain(|scope| exists(*scope));
+        self.prompt_responses.retain(|scope, _| exists(*scope));
         self.failing.retain(|fault| exists(fault.scope));
         self.seconds.iter_mut().for_each(|sample| sample.retain(|(key, _)| exists(key.scope)));
     }
@@ -92,27 +92,21 @@ impl OutcomeJudge {
 
     /// Returns the scopes whose unanswered requests are failures, and learns which scopes are prompt.
     ///
-    /// A route for long polls may never respond. It is silent only if its upstream is silent on all routes together.
+    /// A route that has never been prompt may be slow by nature, so only its timeouts count.
     fn silent_scopes(&mut self) -> BTreeSet<OutcomeScope> {
-        let upstream_of = |scope: &OutcomeScope| match scope {
-            OutcomeScope::Requests { upstream, .. } => *upstream,
-            OutcomeScope::Handshakes | OutcomeScope::Tunnels => None,
-        };
-        let mut scopes = BTreeMap::<_, OutcomeCounts>::new();
-        for (key, counts) in self.seconds.iter().flatten() {
-            *scopes.entry(key.scope).or_default() += *counts;
-        }
-        let mut upstreams = BTreeMap::<_, OutcomeCounts>::new();
-        for (scope, counts) in &scopes {
-            *upstreams.entry(upstream_of(scope)).or_default() += *counts;
-            if counts.responses() >= PROMPT_RESPONSES_MIN && counts[Outcome::Unanswered] == 0 {
-                self.prompt.insert(*scope);
+        for (scope, counts) in totals(self.seconds.front()) {
+            let balance = self.prompt_responses.entry(scope).or_default();
+            if *balance < PROMPT_RESPONSES_MIN {
+                // The response to an unanswered request may still come, and is then no prompt one.
+                let unanswered = i64::from(counts[Outcome::Unanswered]);
+                *balance = if unanswered > 0 { (*balance).min(0) - unanswered } else { *balance }
+                    + i64::from(counts[Outcome::Served]);
             }
         }
-        let is_silent =
-            |counts: &OutcomeCounts| counts[Outcome::Unanswered] / SILENCE_FACTOR >= counts.responses();
+        let mut scopes = totals(&self.seconds);
         scopes.retain(|scope, counts| {
-            is_silent(counts) && (self.prompt.contains(scope) || is_silent(&upstreams[&upstream_of(scope)]))
+            counts[Outcome::Unanswered] / SILENCE_FACTOR >= counts.responses()
+                && self.prompt_responses.get(scope) >= Some(&PROMPT_RESPONSES_MIN)
         });
         scopes.into_keys().collect()
     }
@@ -134,6 +128,14 @@ impl OutcomeJudge {
         }
         scopes
     }
+}
+
+fn totals<'a>(seconds: impl IntoIterator<Item = &'a OutcomeSample>) -> BTreeMap<OutcomeScope, OutcomeCounts> {
+    let mut scopes = BTreeMap::<_, OutcomeCounts>::new();
+    for (key, counts) in seconds.into_iter().flatten() {
+        *scopes.entry(key.scope).or_default() += *counts;
+    }
+    scopes
 }
 
 /// Returns the address that stands for a client. An IPv6 host can use all addresses of its /64.

@@ -80,7 +80,9 @@ fn describe(fault: FailingScope, table: &RoutingTable, routes: &BTreeMap<u64, &R
         Outcome::Unavailable => "cannot be forwarded to",
         Outcome::Served | Outcome::Unanswered => "get no response from",
     };
+    let is_slow = matches!(fault.cause, Outcome::Late | Outcome::Unanswered);
+    let other = if is_slow { "; if the route is meant to be slow, raise its response_timeout" } else { "" };
     Some(format!(
-        "requests of route {name} {symptom} upstream {upstream}; read its log, then repair or drain it"
+        "requests of route {name} {symptom} upstream {upstream}; read its log, then repair or drain it{other}"
     ))
 }

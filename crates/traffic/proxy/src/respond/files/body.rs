@@ -1,6 +1,6 @@
 //! The body of a response with a file.
 
-use crate::accept::read_ahead::read_some;
+use crate::accept::read_ahead::{READ_BYTES, read_some};
 use bytes::Bytes;
 use http_body::{Body, Frame};
 use std::io;
@@ -15,6 +15,8 @@ pub(crate) struct FileBody {
     pub(super) source: FileSource,
     /// Number of bytes still to send.
     pub(crate) left: u64,
+    /// Size of its buffers.
+    pub(crate) read_bytes: usize,
 }
 
 pub(super) enum FileSource {
@@ -26,7 +28,11 @@ pub(super) enum FileSource {
 impl FileBody {
     pub(super) async fn whole(path: &Path) -> io::Result<Self> {
         let file = File::open(path).await?;
-        Ok(Self { left: file.metadata().await?.len(), source: FileSource::Whole(file) })
+        Ok(Self {
+            left: file.metadata().await?.len(),
+            read_bytes: READ_BYTES,
+            source: FileSource::Whole(file),
+        })
     }
 
     /// Yields exactly the announced length, or fails, even if the file changes meanwhile.
@@ -41,7 +47,7 @@ impl FileBody {
                 data = frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
             }
             FileSource::Whole(file) => {
-                ready!(read_some(cx, file, &mut data, None))?;
+                ready!(read_some(cx, file, &mut data, None, None))?;
             }
         }
         if data.is_empty() {

@@ -1,11 +1,13 @@
 //! Finds files below a root, without leaving it.
 
+use crate::accept::admission::LogThrottle;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 /// The permission bit that lets all users read a file.
 const READ_BY_ALL: u32 = 0o004;
@@ -65,6 +67,26 @@ pub(super) fn find(real_root: &Path, path: &str) -> io::Result<Entry> {
     Ok(Entry { path, is_directory: kind.is_dir(), length: metadata.len(), has_http_date })
 }
 
+/// Returns `None` for an absent path. A condition publishes no content, so the permissions of the file do not matter.
+fn is_directory(root: &Path, path: &str) -> Option<bool> {
+    use io::ErrorKind::{InvalidFilename, InvalidInput, NotADirectory, NotFound};
+    static LOG: LazyLock<LogThrottle> = LazyLock::new(LogThrottle::new);
+    let path = root.join(path.trim_start_matches('/'));
+    let metadata = path.canonicalize().and_then(|real| {
+        if real.starts_with(root.canonicalize()?) {
+            real.metadata()
+        } else {
+            Err(io::Error::other("a link leads out of the root"))
+        }
+    });
+    let metadata = metadata.inspect_err(|error| {
+        if !matches!(error.kind(), NotFound | NotADirectory | InvalidFilename | InvalidInput) && LOG.should_log() {
+            tracing::warn!(?path, %error, "a route cannot test whether a file exists, and takes it for absent; put it below the root, and let the node's user enter its directories");
+        }
+    });
+    metadata.ok().map(|metadata| metadata.is_dir())
+}
+
 /// A root, and a decoded path below it.
 type Query = (PathBuf, String);
 
@@ -98,8 +120,8 @@ impl FileLookups {
     pub(crate) async fn resolve(&mut self) -> io::Result<()> {
         let unknown = self.unknown.take();
         let look = |(root, path): Query| {
-            let entry = root.canonicalize().and_then(|root| find(&root, &path));
-            ((root, path), entry.ok().map(|entry| entry.is_directory))
+            let is_directory = is_directory(&root, &path);
+            ((root, path), is_directory)
         };
         let found: Vec<_> =
             tokio::task::spawn_blocking(move || unknown.into_iter().map(look).collect()).await?;

@@ -2,10 +2,24 @@
 
 use super::{Route, RoutingTable};
 use crate::route::match_input::MatchInput;
-use crate::route::path_readings::{Aliases, other_targets, with_path};
+use crate::route::path_readings::{Aliases, has_segment, other_targets, with_path};
 use crate::route::rewrite::encode_path;
 
 impl RoutingTable {
+    /// Whether the route at this index may forward a path with a dot segment. Servers differ in whether and when they
+    /// resolve those, so no reading may leave the route's paths, or enter closed ones.
+    #[cold]
+    pub(crate) fn passes_dots(&self, place: usize, facts: &MatchInput<'_>) -> bool {
+        let (own, leads_up) = (&self.routes[place], has_segment(facts.uri.path(), &[".."]));
+        let mut of_host =
+            self.routes.iter().enumerate().filter(|(_, route)| route.has_host(facts.host.name()));
+        own.files.is_none()
+            && own.own_answer.is_none()
+            && own.rewrites.is_empty()
+            && !of_host
+                .any(|(index, route)| route.reads_path && (route.is_closed || (leads_up && index <= place)))
+    }
+
     /// Returns an earlier closed route that matches another reading of the request's path.
     pub(super) fn closed_before(&self, place: usize, facts: &MatchInput<'_>) -> Option<usize> {
         let (earlier, own) = (&self.routes[..place], &self.routes[place]);

@@ -72,6 +72,20 @@ async fn the_largest_client_gives_way_in_every_state() {
 }
 
 #[tokio::test]
+async fn calls_give_way_neither_to_silent_connections_nor_to_probes() {
+    let (proxy, mut open) = (proxy(|_| ()).await, Vec::new());
+    for _ in 0..MAX {
+        open.push(send(2, proxy.floating, UPGRADE).await);
+    }
+    until("the node is full", || proxy.proxy.load().tunnels == MAX).await;
+    for host in 3..20 {
+        open.push(send(host, proxy.floating, "").await);
+        assert_eq!(status(&mut send(host, proxy.floating, &get("/.well-known/twinsite")).await).await, "200");
+    }
+    assert_eq!(proxy.proxy.load().tunnels, MAX);
+}
+
+#[tokio::test]
 async fn a_proxy_in_front_counts_by_its_clients() {
     for has_header in [false, true] {
         let front = vec!["127.0.0.2/32".parse().unwrap()];

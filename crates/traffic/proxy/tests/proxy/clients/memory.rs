@@ -135,10 +135,34 @@ async fn large_heads_are_limited() {
 }
 
 #[tokio::test]
-async fn unread_responses_and_tunnels_are_limited() {
+async fn unread_responses_and_tunnels_slow_their_client_down_and_stay_open() {
     for text in [&get("/web/"), UPGRADE] {
-        assert_limited(200, async |to| send(2, to, text).await).await;
+        let (proxy, mut open) = (proxy().await, Vec::new());
+        for _ in 0..400 {
+            open.push(send(2, proxy.own, text).await);
+            read_until(open.last_mut().unwrap(), b"\r\n\r\n").await;
+        }
+        let mut data = vec![0; 600_000];
+        for stream in open.iter_mut().step_by(10) {
+            timeout(SOON, stream.read_exact(&mut data)).await.unwrap().unwrap();
+        }
+        assert_eq!((proxy.proxy.overload(), proxy.proxy.load().connections), (None, 400));
     }
+}
+
+#[tokio::test]
+async fn a_finished_upload_counts_only_with_the_buffer_that_remains() {
+    let proxy =
+        TestProxy::with(&[("one", upstream("one").await)], |spec| spec.proxy.connections_max = 1_000).await;
+    let upload =
+        format!("POST /web/ HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\n{}!", "a".repeat(99_999));
+    let mut idle = Vec::new();
+    for _ in 0..300 {
+        let mut stream = tokio::io::BufReader::new(send(2, proxy.own, &upload).await);
+        tokio::io::AsyncBufReadExt::read_until(&mut stream, b'!', &mut Vec::new()).await.unwrap();
+        idle.push(stream);
+    }
+    assert_eq!((proxy.proxy.overload(), proxy.proxy.load().connections), (None, 300));
 }
 
 #[tokio::test]

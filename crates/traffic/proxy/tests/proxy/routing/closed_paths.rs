@@ -176,3 +176,72 @@ async fn exceptions_endings_and_redirects_stay_open() {
         assert_eq!(status(&proxy, path).await, expected, "{path}");
     }
 }
+
+#[tokio::test]
+async fn dots_pass_where_no_reading_leaves_the_route_or_reaches_a_closed_path() {
+    let proxy = TestProxy::with(&[("one", crate::fixture::upstream("one").await)], |spec| {
+        let routes = [
+            "name = 'api'\nhosts = ['parts']\npath = '/api/*'",
+            "name = 'closed'\nhosts = ['closed']\nmatch.not = [{ paths = ['/api/*'] }]\nrespond.status = 403",
+            "name = 'all'",
+        ];
+        spec.routes = routes.iter().map(|route| toml::from_str(route).unwrap()).collect();
+    })
+    .await;
+    for (host, statuses) in [("whole", ["200"; 3]), ("parts", ["200", "200", "400"]), ("closed", ["400"; 3])]
+    {
+        for (path, status) in ["/api/%5Eads%3F%5C.", "/api/./c.txt", "/api/..%2Fa"].into_iter().zip(statuses)
+        {
+            let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+            assert_eq!(&ask(proxy.own, &request).await[9..12], status, "{host} {path}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn wildcards_count_towards_the_limit_and_an_ordinary_cookie_passes() {
+    let proxy = TestProxy::with(&[("one", crate::fixture::upstream("one").await)], |spec| {
+        let conditions = [
+            "paths = ['*/adminN/*']",
+            "headers.Cookie = '*betaN=1*'",
+            "header_regex.Cookie = '(?i)GammaN=\\d'",
+        ];
+        let routes = (0..200).flat_map(|number| conditions.map(|it| it.replace('N', &number.to_string())));
+        let routes =
+            routes.enumerate().map(|(at, it)| format!("name = 'r{at}'\nmatch.{it}\nrespond.status = 403"));
+        spec.routes =
+            routes.chain(["name = 'all'".to_owned()]).map(|route| toml::from_str(&route).unwrap()).collect();
+    })
+    .await;
+    let (ordinary, long) = ("beta".repeat(1_000), "beta".repeat(15_000));
+    for (path, cookie, status) in [
+        ("", &*ordinary, "200"),
+        ("", "gAMMA99=1", "403"),
+        ("", "a=b; BETA7=1", "403"),
+        ("", &long, "414"),
+        (&*long, "a", "414"),
+    ] {
+        let request = get(&format!("/{path}")).replace("Host:", &format!("Cookie: {cookie}\r\nHost:"));
+        assert_eq!(&ask(proxy.own, &request).await[9..12], status, "{} {}", path.len(), cookie.len());
+    }
+}
+
+#[tokio::test]
+async fn a_flag_file_counts_whoever_may_read_it() {
+    use std::os::unix::fs::PermissionsExt;
+    let folder = tempfile::tempdir().unwrap();
+    let proxy = TestProxy::with(&[("one", crate::fixture::upstream("one").await)], |spec| {
+        let flag = format!(
+            "name = 'flag'\nmatch.file = {{ root = {:?}, try_files = ['/on'] }}\nrespond.status = 503",
+            folder.path().to_str().unwrap()
+        );
+        spec.routes = [&flag, "name = 'all'"].map(|route| toml::from_str(route).unwrap()).into();
+    })
+    .await;
+    assert_eq!(&ask(proxy.own, &get("/")).await[9..12], "200");
+    std::fs::File::create(folder.path().join("on"))
+        .unwrap()
+        .set_permissions(PermissionsExt::from_mode(0o600))
+        .unwrap();
+    assert_eq!(&ask(proxy.own, &get("/")).await[9..12], "503");
+}

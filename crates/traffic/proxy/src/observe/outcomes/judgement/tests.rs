@@ -117,6 +117,20 @@ fn long_polls_at_a_responding_upstream_show_nothing() {
 }
 
 #[test]
+fn long_polls_with_an_upstream_of_their_own_show_only_timeouts() {
+    let mut judge = OutcomeJudge::default();
+    for _ in 0..3 {
+        assert_eq!(
+            run(&mut judge, 14, &[(EVENTS, 1, Unanswered, 2), (EVENTS, 2, Unanswered, 2)]),
+            [None; 14]
+        );
+        assert_eq!(run(&mut judge, 26, &[]), [None; 26]);
+        assert_eq!(run(&mut judge, 14, &[(EVENTS, 1, Served, 2), (EVENTS, 2, Served, 2)]), [None; 14]);
+    }
+    assert!(begins(&mut judge, &[(EVENTS, 1, Late, 2), (EVENTS, 2, Late, 2)]).is_some());
+}
+
+#[test]
 fn a_route_that_used_to_respond_can_hang_alone() {
     let mut judge = OutcomeJudge::default();
     run(&mut judge, 5, &[(EVENTS, 1, Served, 2)]);

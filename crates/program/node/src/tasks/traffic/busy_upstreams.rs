@@ -1,0 +1,57 @@
+//! Tells a busy upstream from a dead one. Neither accepts a probe, but the open connections of a busy one still acknowledge packets.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinHandle;
+use twinsite_health::{HealthStatuses, UpstreamProbes};
+use twinsite_model::UpstreamName;
+use twinsite_model::state::shared_map::changed_keys;
+use twinsite_proxy::Proxy;
+
+/// The age of an acknowledgement that needs no second connection as a witness.
+const FRESH: Duration = Duration::from_secs(1);
+
+/// The upstreams whose probes cannot connect.
+#[derive(Default)]
+pub(super) struct Doubts {
+    upstreams: BTreeSet<UpstreamName>,
+    reading: Option<JoinHandle<()>>,
+}
+
+impl Doubts {
+    /// Follows the probes, and passes the newest acknowledgements to them.
+    pub(super) fn review(
+        &mut self,
+        proxy: &Proxy,
+        probes: &Arc<UpstreamProbes>,
+        before: &HealthStatuses,
+        now: &HealthStatuses,
+    ) {
+        for name in changed_keys(before, now) {
+            if now.get(name).is_some_and(|status| status.may_be_busy) {
+                self.upstreams.insert(name.clone());
+            } else if self.upstreams.remove(name) {
+                proxy.doubt_upstream(name, false);
+            }
+        }
+        let watched = self.upstreams.iter().map(|name| (name.clone(), proxy.doubt_upstream(name, true)));
+        let watched: Vec<_> = watched.filter(|(_, connections)| !connections.is_empty()).collect();
+        if watched.is_empty() || self.reading.as_ref().is_some_and(|reading| !reading.is_finished()) {
+            return;
+        }
+        let probes = Arc::clone(probes);
+        self.reading = Some(tokio::task::spawn_blocking(move || {
+            for (name, connections) in watched {
+                // Without the kernel's answer there is no evidence, as for a closed connection.
+                let age = |(local, peer)| twinsite_floating_ip::last_ack_age(local, peer).ok().flatten();
+                for age in connections.into_iter().filter_map(age) {
+                    probes.record_acknowledgement(&name, age);
+                    if age < FRESH {
+                        break;
+                    }
+                }
+            }
+        }));
+    }
+}
