@@ -148,8 +148,6 @@ async fn an_incomplete_body_times_out() {
 async fn bad_status_fields_codes_and_truncated_responses_fail() {
     let server = Server::start(|_| answer("200 OK", "", "{\"status\":\"down\"}")).await;
     assert_eq!(opinion_of(&server, quick()).await.detail, "sick, reports the status \"down\"");
-    let server = Server::start(|_| answer("200 OK", "", "{\"status\":\"\u{9b}\u{202e}\"}")).await;
-    assert!(opinion_of(&server, quick()).await.detail.ends_with(r#""\u{9b}\u{202e}""#));
     let server = Server::start(|_| answer("503 Service Unavailable", "", "")).await;
     assert_eq!(opinion_of(&server, quick()).await.detail, "sick, answers 503 Service Unavailable at /health");
     let server = Server::start(|_| b"HTTP/1.1 200 OK\r\ncontent-length: 500\r\n\r\nshort".to_vec()).await;

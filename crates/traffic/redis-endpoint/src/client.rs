@@ -90,6 +90,8 @@ impl Client {
             }
             match poll_read_buf(Pin::new(&mut self.from), cx, &mut self.input) {
                 Poll::Pending => return Poll::Pending,
+                // A blocked command would otherwise take an element for a client that has left.
+                Poll::Ready(Ok(0)) if self.dispatcher.has_blocked => return Poll::Ready(()),
                 Poll::Ready(Ok(0)) => self.ended = true,
                 Poll::Ready(Err(_)) => return Poll::Ready(()),
                 Poll::Ready(Ok(_)) => self.take_all(),

@@ -2,6 +2,7 @@
 
 use crate::frame::CommandArguments;
 use crate::subscriptions::ChannelKind;
+use std::time::Duration;
 
 /// How the endpoint handles a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -10,8 +11,14 @@ pub(crate) enum CommandClass {
     Here(LocalCommand),
     /// Idempotent: forwarded, and sent again if no reply arrived.
     Repeatable,
-    /// Not idempotent: forwarded at most once.
+    /// Not known to be idempotent: forwarded at most once.
     Once,
+    /// May wait at the server for this long, so it needs a connection of its own.
+    Blocking { time: Duration, once: bool },
+    /// Has the text of a script in the argument at this position.
+    DefinesScript { at: usize, once: bool },
+    /// Calls a script by its digest: forwarded at most once.
+    CallsScript,
     /// Publishes a message: forwarded at most once, and never answered with an error of the endpoint.
     Publish,
     /// Begins or ends a transaction or a watch.
@@ -22,7 +29,6 @@ pub(crate) enum CommandClass {
     Unsubscribe(ChannelKind),
     /// Rejected, because it would affect the shared connection or the server.
     Refused(&'static str),
-    Unknown,
     /// An empty command, which gets no reply.
     Nothing,
 }
@@ -51,7 +57,7 @@ pub(crate) enum TransactionCommand {
     Watch,
 }
 
-/// Maximum length of a command name.
+/// Maximum length of a name in the table of commands.
 const NAME_LENGTH_MAX: usize = 20;
 
 /// Classifies a command from its arguments, the first of which is its name.
@@ -60,7 +66,7 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
     let mut upper = [0; NAME_LENGTH_MAX];
     let Some(name) = arguments.next() else { return CommandClass::Nothing };
     if name.len() > NAME_LENGTH_MAX {
-        return CommandClass::Unknown;
+        return CommandClass::Once;
     }
     let upper = &mut upper[..name.len()];
     upper.copy_from_slice(name);
@@ -84,17 +90,11 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         b"SETEX" | b"PSETEX" | b"MSET" | b"DEL" | b"UNLINK" | b"TOUCH" | b"PERSIST" | b"EXPIRE"
         | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" | b"HSET" | b"HMSET" | b"HDEL" | b"SADD" | b"SREM"
         | b"ZREM" | b"ZREMRANGEBYSCORE" | b"SETBIT" | b"SETRANGE" => CommandClass::Repeatable,
-        b"SETNX" | b"MSETNX" | b"GETSET" | b"GETDEL" | b"GETEX" | b"APPEND" | b"INCR" | b"INCRBY"
-        | b"INCRBYFLOAT" | b"DECR" | b"DECRBY" | b"HSETNX" | b"HINCRBY" | b"HINCRBYFLOAT" | b"SPOP"
-        | b"SMOVE" | b"ZADD" | b"ZINCRBY" | b"ZPOPMIN" | b"ZPOPMAX" | b"LPUSH" | b"RPUSH" | b"LPUSHX"
-        | b"RPUSHX" | b"LPOP" | b"RPOP" | b"LSET" | b"LREM" | b"LTRIM" | b"LINSERT" | b"LMOVE"
-        | b"RENAME" | b"RENAMENX" | b"COPY" | b"ZREMRANGEBYRANK" | b"EVAL" | b"EVALSHA" | b"EVAL_RO"
-        | b"EVALSHA_RO" => CommandClass::Once,
-        // The destination of a stored result may also be one of its sources.
-        b"SINTERSTORE" | b"SUNIONSTORE" | b"SDIFFSTORE" | b"SORT" | b"LMPOP" | b"RPOPLPUSH" => {
-            CommandClass::Once
-        }
-        b"SCRIPT" if arguments.next().is_some_and(is_harmless_script_command) => CommandClass::Repeatable,
+        b"EVAL" | b"EVAL_RO" => CommandClass::DefinesScript { at: 1, once: true },
+        b"EVALSHA" | b"EVALSHA_RO" => CommandClass::CallsScript,
+        b"SCRIPT" if is_next(&arguments, "LOAD") => CommandClass::DefinesScript { at: 2, once: false },
+        b"SCRIPT" if is_next(&arguments, "EXISTS") => CommandClass::Repeatable,
+        b"FUNCTION" if is_next(&arguments, "LOAD") || is_next(&arguments, "LIST") => CommandClass::Once,
         b"PUBLISH" | b"SPUBLISH" => CommandClass::Publish,
         b"AUTH" => CommandClass::Here(LocalCommand::Auth),
         b"CLIENT" => CommandClass::Here(LocalCommand::Client),
@@ -116,23 +116,52 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
         b"UNSUBSCRIBE" => CommandClass::Unsubscribe(ChannelKind::Channel),
         b"PUNSUBSCRIBE" => CommandClass::Unsubscribe(ChannelKind::Pattern),
         b"SUNSUBSCRIBE" => CommandClass::Unsubscribe(ChannelKind::Shard),
-        b"BLPOP" | b"BRPOP" | b"BLMOVE" | b"BRPOPLPUSH" | b"BLMPOP" | b"BZPOPMIN" | b"BZPOPMAX"
-        | b"BZMPOP" | b"XREAD" | b"XREADGROUP" | b"WAIT" | b"WAITAOF" => {
-            CommandClass::Refused("it would block all other clients")
+        b"BLPOP" | b"BRPOP" | b"BLMOVE" | b"BRPOPLPUSH" | b"BZPOPMIN" | b"BZPOPMAX" => {
+            CommandClass::Blocking { time: blocking_time(arguments.last(), 1.0), once: true }
         }
+        b"BLMPOP" | b"BZMPOP" => {
+            CommandClass::Blocking { time: blocking_time(arguments.next(), 1.0), once: true }
+        }
+        b"XREAD" => classify_stream_read(arguments, false),
+        b"XREADGROUP" => classify_stream_read(arguments, true),
+        b"WAIT" | b"WAITAOF" => CommandClass::Refused("it counts the writes of one connection to one server"),
+        b"POST" | b"HOST:" => CommandClass::Refused("this is not HTTP"),
         b"ACL" | b"BGREWRITEAOF" | b"BGSAVE" | b"CLUSTER" | b"CONFIG" | b"DEBUG" | b"FAILOVER"
         | b"FLUSHALL" | b"FLUSHDB" | b"FUNCTION" | b"LATENCY" | b"MIGRATE" | b"MODULE" | b"MONITOR"
         | b"PSYNC" | b"READONLY" | b"READWRITE" | b"REPLCONF" | b"REPLICAOF" | b"ROLE" | b"SAVE"
-        | b"SCRIPT" | b"SHUTDOWN" | b"SLAVEOF" | b"SLOWLOG" | b"SWAPDB" | b"SYNC" => {
+        | b"SCRIPT" | b"SHUTDOWN" | b"SLAVEOF" | b"SLOWLOG" | b"SWAPDB" | b"SYNC" | b"ASKING"
+        | b"PFDEBUG" | b"PFSELFTEST" | b"SFLUSH" | b"TRIMSLOTS" => {
             CommandClass::Refused("send it directly to the Redis server")
         }
-        _ => CommandClass::Unknown,
+        _ => CommandClass::Once,
     }
 }
 
-/// Whether a subcommand of `SCRIPT` leaves other clients' scripts alone.
-fn is_harmless_script_command(name: &[u8]) -> bool {
-    name.eq_ignore_ascii_case(b"LOAD") || name.eq_ignore_ascii_case(b"EXISTS")
+fn is_next(arguments: &CommandArguments<'_>, word: &str) -> bool {
+    arguments.clone().next().is_some_and(|next| next.eq_ignore_ascii_case(word.as_bytes()))
+}
+
+/// Reads a timeout in units of `seconds`. Zero stands for no limit, and the server rejects an invalid one at once.
+fn blocking_time(timeout: Option<&[u8]>, seconds: f64) -> Duration {
+    let number = timeout.and_then(|text| std::str::from_utf8(text).ok()?.parse::<f64>().ok());
+    let time = number
+        .filter(|number| *number > 0.0)
+        .and_then(|number| Duration::try_from_secs_f64(number * seconds).ok());
+    time.unwrap_or(Duration::MAX)
+}
+
+/// Classifies `XREAD` or `XREADGROUP`, which block only with the option `BLOCK`.
+fn classify_stream_read(arguments: CommandArguments<'_>, once: bool) -> CommandClass {
+    let mut options = arguments;
+    while let Some(option) = options.next().filter(|option| !option.eq_ignore_ascii_case(b"STREAMS")) {
+        if option.eq_ignore_ascii_case(b"BLOCK") {
+            return CommandClass::Blocking { time: blocking_time(options.next(), 0.001), once };
+        }
+        if option.eq_ignore_ascii_case(b"GROUP") {
+            options.nth(1);
+        }
+    }
+    if once { CommandClass::Once } else { CommandClass::Repeatable }
 }
 
 /// Classifies `SET key value [OPTION]...`. An unknown option may be a condition, as `IFEQ` of newer servers is.
@@ -177,7 +206,7 @@ mod tests {
 
     #[test]
     fn non_idempotent_commands_are_sent_once() {
-        for line in ["INCR a", "SET a b NX", "SET a b EX 5 get", "EXPIRE a 5 GT", "EVAL return{} 0"] {
+        for line in ["INCR a", "SET a b NX", "SET a b EX 5 get", "EXPIRE a 5 GT"] {
             assert_eq!(of(line), CommandClass::Once, "{line}");
         }
         for line in
@@ -190,29 +219,25 @@ mod tests {
         assert_eq!(of("SET nx get"), CommandClass::Repeatable);
     }
 
-    /// The names come from `ACL CAT` of Redis 7.0.
     #[test]
-    fn every_command_on_strings_hashes_sets_and_lists_is_known() {
-        let names = "append blmove blmpop blpop brpop brpoplpush decr decrby get getdel getex getrange getset \
-            hdel hexists hget hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hrandfield hscan \
-            hset hsetnx hstrlen hvals incr incrby incrbyfloat lcs lindex linsert llen lmove lmpop lpop \
-            lpos lpush lpushx lrange lrem lset ltrim mget mset msetnx psetex rpop rpoplpush rpush \
-            rpushx sadd scard sdiff sdiffstore set setex setnx setrange sinter sintercard sinterstore \
-            sismember smembers smismember smove sort sort_ro spop srandmember srem sscan strlen substr \
-            sunion sunionstore";
-        let unknown: Vec<_> = names.split(' ').filter(|name| of(name) == CommandClass::Unknown).collect();
-        assert_eq!(unknown, [""; 0]);
+    fn a_blocking_command_has_its_time() {
+        let blocking = |millis, once| CommandClass::Blocking { time: Duration::from_millis(millis), once };
+        assert_eq!(of("BLPOP a b 1.5"), blocking(1_500, true));
+        assert_eq!(of("BZMPOP 2 1 a MIN"), blocking(2_000, true));
+        assert_eq!(of("XREAD COUNT 9 block 250 STREAMS a 0"), blocking(250, false));
+        assert_eq!(of("BRPOP a 0"), CommandClass::Blocking { time: Duration::MAX, once: true });
+        assert_eq!(of("XREADGROUP GROUP streams block BLOCK 500 STREAMS a >"), blocking(500, true));
+        assert_eq!(of("XREAD STREAMS block 0"), CommandClass::Repeatable);
     }
 
     #[test]
     fn commands_that_affect_the_shared_connection_are_refused() {
-        for line in
-            ["MONITOR", "SCRIPT FLUSH", "BLPOP a 0", "CONFIG GET save", "SHUTDOWN", "REPLICAOF no one"]
+        for line in ["MONITOR", "SCRIPT FLUSH", "WAIT 1 0", "CONFIG GET save", "SHUTDOWN", "REPLICAOF no one"]
         {
             assert!(matches!(of(line), CommandClass::Refused(_)), "{line}");
         }
-        assert_eq!(of("NOSUCH"), CommandClass::Unknown);
-        assert_eq!(of("AVERYLONGNAMETHATNOCOMMANDHAS"), CommandClass::Unknown);
+        assert_eq!(of("NOSUCH"), CommandClass::Once);
+        assert_eq!(of("AVERYLONGNAMETHATNOCOMMANDHAS"), CommandClass::Once);
         assert_eq!(classify(CommandArguments::of(b"*0\r\n")), CommandClass::Nothing);
     }
 }

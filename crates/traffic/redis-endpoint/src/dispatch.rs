@@ -19,13 +19,17 @@ pub(crate) struct Dispatcher {
     servers: Rc<ServerConnections>,
     /// The server connection for the selected database and protocol.
     pub(crate) server: Rc<ServerConnection>,
-    /// Closes `server`, if this client has it alone. `WATCH` needs that.
+    /// Closes `server`, if this client has it alone. `WATCH` and blocking commands need that.
     dedicated: Option<DropGuard>,
     watch: Watch,
     pub(crate) outbox: Rc<Outbox>,
     pub(crate) session: ClientSession,
     transaction: Option<Transaction>,
     subscriber: Option<Subscriber>,
+    /// Whether the client has sent a blocking command. The end of its input then ends its commands.
+    pub(crate) has_blocked: bool,
+    /// The number of lost servers when it sent a script for which there was no room.
+    forgot_script_at: Option<u64>,
 }
 
 /// Whether keys are watched.
@@ -50,6 +54,8 @@ impl Dispatcher {
             session,
             transaction: None,
             subscriber: None,
+            has_blocked: false,
+            forgot_script_at: None,
         }
     }
 
@@ -70,7 +76,9 @@ impl Dispatcher {
         let changes_connection = match class {
             CommandClass::Here(LocalCommand::Hello | LocalCommand::Reset) => true,
             CommandClass::Here(LocalCommand::Select) => self.dedicated.is_some(),
-            CommandClass::Transaction(TransactionCommand::Watch) => self.dedicated.is_none(),
+            CommandClass::Transaction(TransactionCommand::Watch) | CommandClass::Blocking { .. } => {
+                self.dedicated.is_none()
+            }
             // A message must not be published before the same client's subscription has arrived.
             CommandClass::Publish => self.subscriber.as_ref().is_some_and(Subscriber::has_pending),
             _ => false,
@@ -91,13 +99,25 @@ impl Dispatcher {
     /// Handles one command that is not part of a batch.
     pub(crate) fn take(&mut self, message: Bytes, class: CommandClass, came: Instant) {
         use CommandClass::{
-            Here, Nothing, Once, Publish, Refused, Repeatable, Subscribe, Unknown, Unsubscribe,
+            Blocking, CallsScript, DefinesScript, Here, Nothing, Once, Publish, Refused, Repeatable,
+            Subscribe, Unsubscribe,
         };
         let name = || printable_name(CommandArguments::of(&message).next().unwrap_or_default());
         let is_subscribed = self.is_in_subscriber_mode();
         match (class, &mut self.transaction) {
             (Nothing, _) => {}
-            (Unknown, _) => self.reject(&format!("unknown command '{}'", name())),
+            (DefinesScript { at, once }, _) => {
+                if CommandArguments::of(&message).nth(at).is_some_and(|text| !self.servers.scripts.remember(text)) {
+                    self.forgot_script_at.get_or_insert(self.servers.scripts.losses());
+                }
+                self.take(message, if once { Once } else { Repeatable }, came);
+            }
+            // On a new connection, the client sends its scripts again.
+            (CallsScript, _) if self.forgot_script_at.is_some_and(|at| at != self.servers.scripts.losses()) => {
+                tracing::warn!("connection closed: the new server lacks one of its scripts, because clients have sent too many");
+                self.session.leaves = true;
+            }
+            (CallsScript, _) | (Blocking { .. }, Some(_)) => self.take(message, Once, came),
             (Refused(why), _) => self.reject(&format!("twinsite: '{}' does not go through this endpoint: {why}", name())),
             (Here(command @ (LocalCommand::Quit | LocalCommand::Reset)), _) => self.take_local(command, &message),
             (Repeatable | Once | Publish | Here(LocalCommand::Ping | LocalCommand::Echo), Some(transaction)) => {
@@ -119,6 +139,11 @@ impl Dispatcher {
             )),
             (CommandClass::Transaction(command), _) => self.take_transaction(command, message, came),
             (Here(command), None) => self.take_local(command, &message),
+            (Blocking { time, once }, None) => {
+                self.dedicate();
+                self.has_blocked = true;
+                self.server.submit(Request::blocking(message, time, once, came, &self.outbox));
+            }
             (Publish, None) => self.server.submit(Request::publish(message, came, &self.outbox)),
             (Repeatable | Once, None) => self.server.submit(Request::new(message, 1, class == Once, came, &self.outbox)),
         }
@@ -169,12 +194,16 @@ impl Dispatcher {
         }
     }
 
-    fn watch(&mut self, message: Bytes, came: Instant) {
+    fn dedicate(&mut self) {
         if self.dedicated.is_none() {
             let stop = CancellationToken::new();
             self.server = self.servers.connect(self.session.database, self.session.protocol, &stop);
             self.dedicated = Some(stop.drop_guard());
         }
+    }
+
+    fn watch(&mut self, message: Bytes, came: Instant) {
+        self.dedicate();
         if self.watch == Watch::None {
             self.watch = Watch::Since(self.server.disconnects());
         }

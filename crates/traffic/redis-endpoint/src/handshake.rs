@@ -1,18 +1,19 @@
 //! The handshake at the start of every server connection.
 
 use crate::frame::{Protocol, Scanner, command};
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use twinsite_rooms::{RedisServer, RedisStream, StoreDownReason};
 
 /// Authenticates, selects the protocol and the database, and checks that the server responds. With `primary`, it also checks
-/// that the server is a primary.
+/// that the server is a primary. Then it loads the scripts.
 pub(crate) async fn handshake(
     stream: &mut RedisStream,
     server: &RedisServer,
     database: u8,
     protocol: Protocol,
     primary: bool,
+    scripts: &[Bytes],
 ) -> Result<(), StoreDownReason> {
     let (username, password) = server.read_credentials().await?;
     let auth: Vec<_> = match (&username, &password) {
@@ -28,7 +29,8 @@ pub(crate) async fn handshake(
         vec![b"CLIENT", b"SETNAME", b"twinsite-endpoint"],
         if primary { vec![b"ROLE"] } else { vec![b"PING"] },
     ];
-    let commands: Vec<_> = commands.into_iter().filter(|words| !words.is_empty()).collect();
+    let loads = scripts.iter().map(|text| vec![&b"SCRIPT"[..], b"LOAD", text]);
+    let commands: Vec<_> = commands.into_iter().filter(|words| !words.is_empty()).chain(loads).collect();
     let text: Vec<u8> = commands.iter().flat_map(|words| command(words.iter().copied())).collect();
     stream.write_all(&text).await.map_err(|_| StoreDownReason::Closed)?;
     stream.flush().await.map_err(|_| StoreDownReason::Closed)?;
@@ -57,6 +59,8 @@ fn check_reply(command_name: &[u8], answer: &[u8]) -> Result<(), StoreDownReason
             b"LOADING" => StoreDownReason::Loading,
             // Servers before 2.6.9, and users without permission to set a name.
             _ if command_name == b"CLIENT" => return Ok(()),
+            // The client that sent an invalid script has got the same error.
+            _ if command_name == b"SCRIPT" => return Ok(()),
             _ => StoreDownReason::Refusing,
         });
     }

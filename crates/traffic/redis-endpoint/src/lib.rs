@@ -14,6 +14,7 @@ mod options;
 mod outbox;
 mod queue;
 mod route;
+mod scripts;
 mod server_connection;
 mod server_connections;
 mod stale_cache;
@@ -53,6 +54,7 @@ impl RedisEndpoint {
             all: RefCell::default(),
             caches: RefCell::default(),
             tally: Rc::default(),
+            scripts: Rc::default(),
             clients: Cell::new(0),
             next_id: Cell::new(1),
         };

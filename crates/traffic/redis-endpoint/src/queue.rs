@@ -35,6 +35,8 @@ enum RequestKind {
     /// A published message. If it cannot be delivered, the reply is that no subscriber received it. Socket.IO's adapter
     /// ignores the reply, so an error would end its process.
     Publish,
+    /// A command that may wait at the server for this long.
+    Blocking(Duration),
     /// A block from `MULTI` to `EXEC`. The client gets only the last reply.
     Transaction {
         /// Number of earlier replies, and how many of them have arrived.
@@ -60,6 +62,16 @@ impl Request {
 
     pub(crate) fn publish(message: Bytes, came: Instant, outbox: &Rc<Outbox>) -> Self {
         Self { kind: RequestKind::Publish, ..Self::new(message, 1, true, came, outbox) }
+    }
+
+    pub(crate) fn blocking(
+        message: Bytes,
+        time: Duration,
+        once: bool,
+        came: Instant,
+        outbox: &Rc<Outbox>,
+    ) -> Self {
+        Self { kind: RequestKind::Blocking(time), ..Self::new(message, 1, once, came, outbox) }
     }
 
     pub(crate) fn transaction(
@@ -206,7 +218,11 @@ impl Queue {
 
     /// Delivers the replies to this many commands of the awaited request.
     pub(crate) fn answered(&mut self, answers: &[u8], commands: usize) {
-        let more = self.requests.get(1).is_some_and(|next| next.came_with(&self.requests[0]));
+        // No reply may wait for that of a blocking command.
+        let follows = |next: &Request| {
+            next.came_with(&self.requests[0]) && !matches!(next.kind, RequestKind::Blocking(_))
+        };
+        let more = self.requests.get(1).is_some_and(follows);
         let Some(request) = self.requests.front_mut().filter(|_| self.sent > 0) else { return };
         if let RequestKind::Transaction { hidden, skipped, .. } = &mut request.kind
             && skipped < hidden
@@ -279,9 +295,21 @@ impl Queue {
         recalled
     }
 
-    /// Returns the arrival time of the oldest command that still waits.
+    /// Returns for how long the awaited command may block, if it is a blocking one.
+    pub(crate) fn blocking_time(&self) -> Option<Duration> {
+        if let RequestKind::Blocking(time) = self.awaited()?.kind { Some(time) } else { None }
+    }
+
+    /// Returns whether a blocking command is awaited. The time behind it then counts for no timeout.
+    pub(crate) fn restart_timeouts_if_blocked(&mut self) -> bool {
+        let now = self.blocking_time().map(|_| Instant::now());
+        now.map(|now| self.requests.iter_mut().for_each(|request| request.came = now)).is_some()
+    }
+
+    /// Returns the arrival time of the oldest command whose timeout runs.
     pub(crate) fn oldest(&self) -> Option<Instant> {
-        self.requests.iter().find(|request| request.asker.is_some()).map(|request| request.came)
+        let waiting = self.requests.iter().find(|request| request.asker.is_some());
+        waiting.filter(|_| self.blocking_time().is_none()).map(|request| request.came)
     }
 
     /// Sends `answer` to all commands that have waited for `timeout`. Returns their number.

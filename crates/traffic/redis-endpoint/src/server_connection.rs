@@ -8,6 +8,7 @@ use crate::options::RedisEndpointOptions;
 use crate::outbox::ANSWER_BYTES_MAX;
 use crate::queue::{Queue, Request};
 use crate::route::Route;
+use crate::scripts::Scripts;
 use crate::stale_cache::StaleCache;
 use bytes::{Buf, BytesMut};
 use std::cell::{Cell, RefCell};
@@ -85,13 +86,14 @@ pub(crate) struct ServerConnection {
     protocol: Protocol,
     options: Cell<RedisEndpointOptions>,
     queue: RefCell<Queue>,
-    /// Notified when a command arrives and no other is waiting.
+    /// Notified when a timeout begins, and no other runs.
     begun: Notify,
     /// Start and cause of the current outage.
     away: RefCell<Option<(Instant, String)>>,
     /// Time until which refusals are passed to clients.
     pass_errors: Cell<Option<Instant>>,
     tally: Rc<CommandCounters>,
+    scripts: Rc<Scripts>,
     memory: SharedCache,
     /// Number of lost connections and failed attempts.
     disconnects: Cell<u64>,
@@ -104,7 +106,7 @@ impl ServerConnection {
         memory: SharedCache,
         stop: &CancellationToken,
         options: RedisEndpointOptions,
-        tally: &Rc<CommandCounters>,
+        (tally, scripts): (&Rc<CommandCounters>, &Rc<Scripts>),
         route: watch::Receiver<Route>,
     ) -> Rc<Self> {
         let lane = Rc::new(Self {
@@ -116,6 +118,7 @@ impl ServerConnection {
             away: RefCell::new(Some((Instant::now(), StoreDownReason::Starting.to_string()))),
             pass_errors: Cell::new(None),
             tally: Rc::clone(tally),
+            scripts: Rc::clone(scripts),
             memory,
             disconnects: Cell::new(0),
         });
@@ -285,15 +288,22 @@ impl ServerConnection {
             return Err(ServerDisconnect::Nowhere(to.unavailable_reason()));
         };
         let mut stream = server.connect().await.map_err(ServerDisconnect::Why)?;
+        // A further connection to a server that has the scripts needs none.
+        let has_scripts = self.scripts.are_loaded.get() && self.disconnects.get() == 0;
+        let scripts = if has_scripts { Vec::new() } else { self.scripts.all() };
         let greeting = handshake(
             &mut stream,
             server,
             self.database,
             self.protocol,
             under.is_some() || server.must_be_primary,
+            &scripts,
         );
         match timeout(self.options.get().response_timeout, greeting).await {
-            Ok(Ok(())) => Ok(stream),
+            Ok(Ok(())) => {
+                self.scripts.are_loaded.set(true);
+                Ok(stream)
+            }
             Ok(Err(why)) => Err(ServerDisconnect::Why(why)),
             Err(_) => Err(ServerDisconnect::Why(StoreDownReason::ResponseTimeout)),
         }
@@ -330,9 +340,12 @@ impl ServerConnection {
     async fn reply_timeout(&self, heard: &Cell<Instant>) {
         loop {
             sleep(LOOK_EVERY).await;
-            if !self.queue.borrow().is_awaiting() {
+            let queue = self.queue.borrow();
+            if !queue.is_awaiting() {
                 heard.set(Instant::now());
-            } else if heard.get().elapsed() > self.options.get().response_timeout {
+            } else if heard.get().elapsed().saturating_sub(queue.blocking_time().unwrap_or_default())
+                > self.options.get().response_timeout
+            {
                 return;
             }
         }
@@ -341,6 +354,8 @@ impl ServerConnection {
     fn handle_disconnect(&self, lost: &ServerDisconnect) {
         let text = lost.text();
         add(&self.disconnects, 1);
+        self.scripts.record_loss();
+        self.end_blocking();
         {
             let mut away = self.away.borrow_mut();
             if away.as_ref().is_none_or(|(_, why)| *why != text) {
@@ -358,6 +373,13 @@ impl ServerConnection {
             request.fail(
                 b"-ERR twinsite: the connection to Redis was lost; it is unknown whether this was done\r\n",
             );
+        }
+    }
+
+    /// Starts the timeouts again if a blocking command has kept the queue waiting.
+    fn end_blocking(&self) {
+        if self.queue.borrow_mut().restart_timeouts_if_blocked() {
+            self.begun.notify_one();
         }
     }
 
@@ -389,6 +411,7 @@ impl ServerConnection {
 
     /// Delivers the replies to commands of one batch.
     fn answered(&self, answers: &[u8], commands: usize) -> Result<(), ServerDisconnect> {
+        self.end_blocking();
         let mut queue = self.queue.borrow_mut();
         let request = queue.awaited().ok_or(ServerDisconnect::Why(StoreDownReason::Protocol))?;
         match &mut *self.memory.borrow_mut() {

@@ -4,6 +4,7 @@ use crate::counts::CommandCounters;
 use crate::frame::Protocol;
 use crate::options::RedisEndpointOptions;
 use crate::route::Route;
+use crate::scripts::Scripts;
 use crate::server_connection::{ServerConnection, SharedCache};
 use crate::stale_cache::StaleCache;
 use std::cell::{Cell, RefCell};
@@ -21,6 +22,7 @@ pub(crate) struct ServerConnections {
     pub(crate) all: RefCell<Vec<Weak<ServerConnection>>>,
     pub(crate) caches: RefCell<BTreeMap<u8, SharedCache>>,
     pub(crate) tally: Rc<CommandCounters>,
+    pub(crate) scripts: Rc<Scripts>,
     pub(crate) clients: Cell<u32>,
     pub(crate) next_id: Cell<u64>,
 }
@@ -47,7 +49,7 @@ impl ServerConnections {
             cache,
             stop,
             options,
-            &self.tally,
+            (&self.tally, &self.scripts),
             self.route.clone(),
         );
         let mut all = self.all.borrow_mut();

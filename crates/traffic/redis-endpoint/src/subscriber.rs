@@ -180,7 +180,7 @@ impl SubscriberState {
                 && current != Some(&server.to_string())
             {
                 if let Ok(mut stream) = server.connect().await {
-                    let greeting = handshake(&mut stream, &server, 0, Protocol::Resp2, false);
+                    let greeting = handshake(&mut stream, &server, 0, Protocol::Resp2, false, &[]);
                     if timeout(self.servers.options.get().response_timeout, greeting).await == Ok(Ok(())) {
                         return (stream, server.to_string());
                     }

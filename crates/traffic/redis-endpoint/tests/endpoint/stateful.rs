@@ -29,7 +29,8 @@ fn direct(redis: &Redis) -> Client {
 /// Commands of two clients. `1 <` reads one more reply of the first.
 const STORY: &str = "1 GET none; 1 HSET h f 1; 1 HGETALL h; 1 SADD s m; 1 SMEMBERS s; 1 ZADD z 1.5 m; 1 ZSCORE z m; 1 CLIENT GETNAME
     1 EXEC; 1 DISCARD; 1 MULTI; 1 EXEC; 1 MULTI; 1 MULTI; 1 INCR n; 2 GET n; 1 PING; 1 GET h; 1 WATCH n; 1 HGETALL h; 1 EXEC; 2 GET n
-    1 MULTI; 1 INCR n; 1 DISCARD; 1 GET n; 1 MULTI; 1 INCR n; 1 NOSUCH; 1 EXEC; 1 GET n
+    1 MULTI; 1 INCR n; 1 DISCARD; 1 GET n; 1 MULTI; 1 INCR n; 1 SYNC; 1 EXEC; 1 GET n; 1 NOSUCH
+    1 XADD x 1-1 a b; 1 XREAD BLOCK 10 STREAMS x 0; 1 BLPOP none 0.01; 1 MULTI; 1 BLPOP none 0; 1 EXEC; 1 PFADD p a; 1 ZRANGEBYLEX z - +
     1 WATCH n; 2 INCR n; 1 MULTI; 1 INCR n; 1 EXEC; 1 WATCH n; 1 MULTI; 1 INCR n; 1 EXEC
     1 WATCH n; 1 UNWATCH; 2 INCR n; 1 WATCH h; 1 MULTI; 1 INCR n; 1 EXEC; 1 WATCH n; 1 MULTI; 1 DISCARD; 2 INCR n; 1 MULTI; 1 GET n; 1 EXEC
     1 UNSUBSCRIBE; 1 SUBSCRIBE; 1 SUBSCRIBE a b; 1 <; 1 PSUBSCRIBE c*; 1 SSUBSCRIBE d; 1 SUBSCRIBE a; 1 PING; 1 PING x; 1 GET n
@@ -164,4 +165,79 @@ fn a_server_that_sentinels_name_is_not_read_while_it_is_a_replica() {
     assert!(client.line("GET a").starts_with("-TRYAGAIN"));
     assert_eq!(direct(&redis).line("REPLICAOF NO ONE"), "+OK");
     client.wait_for("GET a", "$-1");
+}
+
+#[test]
+fn a_script_outlasts_its_server_also_inside_a_transaction() {
+    let (Some(first), Some(second)) = (Redis::start(), Redis::start()) else { return };
+    let endpoint = Endpoint::before(&first);
+    let mut client = endpoint.client();
+    assert_eq!(client.line("EVAL return(7) 0"), ":7");
+    assert!(client.line("EVAL return( 0").starts_with("-ERR"));
+    let digest = direct(&first).line("SCRIPT LOAD return(7)");
+    direct(&second).line("SET server second");
+    endpoint.route.send_replace(Route::To { server: server_settings(&second), under: None });
+    client.wait_for("GET server", "second");
+    for line in ["MULTI", &format!("EVALSHA {digest} 0")] {
+        client.line(line);
+    }
+    assert!(client.line("EXEC").ends_with(":7"));
+}
+
+#[test]
+fn a_client_whose_script_found_no_room_reconnects_after_a_change() {
+    let (Some(first), Some(second)) = (Redis::start(), Redis::start()) else { return };
+    let endpoint = Endpoint::before(&first);
+    let mut client = endpoint.client();
+    let digest = client.ask(&["SCRIPT", "LOAD", &format!("return 7 --{}", "x".repeat(9 << 20))]);
+    assert_eq!(client.ask(&["EVALSHA", &digest, "0"]), ":7");
+    direct(&second).line("SET server second");
+    endpoint.route.send_replace(Route::To { server: server_settings(&second), under: None });
+    client.wait_for("GET server", "second");
+    client.send(&["EVALSHA", &digest, "0"]);
+    assert_eq!(std::io::Read::read(&mut client.0, &mut [0]).unwrap(), 0);
+}
+
+#[test]
+fn a_blocked_client_delays_no_other_and_outlasts_the_timeouts() {
+    let Some(redis) = Redis::start() else { return };
+    let endpoint = Endpoint::with_timeouts(&redis, TIMEOUT, TIMEOUT);
+    let [mut worker, mut leaver, mut other] = [(); 3].map(|()| endpoint.client());
+    let mut wait_for_blocked = |count: u32| {
+        let begun = Instant::now();
+        while !other.line("INFO clients").contains(&format!("blocked_clients:{count}")) {
+            assert!(begun.elapsed() < SOON, "{count}");
+        }
+    };
+    leaver.send(&["BLPOP", "jobs", "0"]);
+    wait_for_blocked(1);
+    worker.send(&["BLPOP", "jobs", "0"]);
+    worker.send(&["LLEN", "jobs"]);
+    wait_for_blocked(2);
+    drop(leaver);
+    wait_for_blocked(1);
+    assert_eq!(other.line("BLPOP none 2.5"), direct(&redis).line("BLPOP none 0.01"));
+    other.line("RPUSH jobs one");
+    assert!(worker.receive().ends_with("one"));
+    assert_eq!(worker.receive(), ":0");
+}
+
+#[test]
+fn a_change_of_server_repeats_a_blocked_read_and_no_blocked_pop() {
+    let (Some(first), Some(second)) = (Redis::start(), Redis::start()) else { return };
+    let endpoint = Endpoint::before(&first);
+    let [mut reader, mut worker] = [(); 2].map(|()| endpoint.client());
+    reader.send(&["XREAD", "BLOCK", "0", "STREAMS", "news", "0"]);
+    worker.send(&["BLPOP", "jobs", "0"]);
+    let (mut server, begun) = (direct(&first), Instant::now());
+    while !server.line("INFO clients").contains("blocked_clients:2") {
+        assert!(begun.elapsed() < SOON);
+    }
+    for line in ["XADD news 1-1 text hello", "RPUSH jobs one"] {
+        direct(&second).line(line);
+    }
+    endpoint.route.send_replace(Route::To { server: server_settings(&second), under: None });
+    assert!(reader.receive().ends_with("hello"));
+    assert!(worker.receive().contains("it is unknown whether this was done"));
+    assert_eq!(worker.line("LLEN jobs"), ":1");
 }
