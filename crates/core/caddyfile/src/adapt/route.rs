@@ -186,6 +186,8 @@ impl RouteBuilder<'_> {
         spec.body_bytes_max = way.body_bytes_max;
         spec.eject_status.clone_from(&rule.eject_status);
         spec.eject_latency = rule.eject_latency;
+        // Caddy carries every upgrade.
+        spec.upgrades = vec!["*".to_owned()];
         let changes = way.request.iter().map(AsRef::as_ref).chain([&rule.up]);
         spec.request_headers = headers::combine(changes, notes)?;
         spec.compress = way.compress.to_vec();

@@ -21,6 +21,17 @@ pub(crate) fn read(
     let mut users = BTreeMap::new();
     for one in lines {
         let hash = line::one(one, "USER HASH", notes)?;
+        if let Some(word) = [&one.name, hash]
+            .into_iter()
+            .find(|word| word.text.contains("{env.") || word.text.contains("{file."))
+        {
+            let what = "Caddy replaces this placeholder when it runs, and twinsite cannot";
+            return notes.error(
+                &word.place,
+                what,
+                "write the value, or `{$NAME}`, which `adapt` takes from its environment",
+            );
+        }
         // This is `$2` in base64, as Caddy before 2.6 printed it.
         if hash.text.starts_with("JDJ") {
             return notes.error(&hash.place, "the hash is in base64", "decode it with `base64 -d`");

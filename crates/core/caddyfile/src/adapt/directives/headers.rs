@@ -156,6 +156,15 @@ impl HeaderChanges {
             let remedy = "write `@absent header !FIELD`, and `request_header @absent FIELD VALUE`";
             return notes.error(&field.place, "Caddy has a default value only for a response header", remedy);
         }
+        let is_for_upgrades = ["connection", "upgrade"].iter().any(|it| name.eq_ignore_ascii_case(it));
+        if is_for_upgrades && of == HeaderSide::Request && sign.is_empty() {
+            let what = format!(
+                "`{}` is not needed, because twinsite forwards upgrades by itself; it was omitted",
+                shown(name)
+            );
+            notes.warn(&field.place, what, "remove the line");
+            return None;
+        }
         let name = header_name(name, field, notes)?;
         if sign == "-" {
             self.is_deferred |= of == HeaderSide::Answer;

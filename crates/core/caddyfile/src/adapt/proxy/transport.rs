@@ -114,6 +114,14 @@ impl Transport {
             "max_conns_per_host" => {
                 self.connections_max =
                     Some(line::number(one, "max_conns_per_host 100", notes)?).filter(|max| *max > 0);
+                if self.connections_max.is_some() {
+                    let what = "`max_conns_per_host` becomes `connections_max`, which also counts WebSockets; Caddy's limit does not";
+                    notes.warn(
+                        place,
+                        what,
+                        "raise it by the number of WebSockets that you expect, or remove it",
+                    );
+                }
             }
             "proxy_protocol" => self.proxy_protocol = Some(proxy_protocol(one, notes)?),
             name @ ("read_buffer"

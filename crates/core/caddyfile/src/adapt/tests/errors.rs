@@ -166,7 +166,8 @@ fn proxies() {
     in_proxy("health_fails 0", "3:1", "out of bounds");
     in_proxy("max_fails many", "3:11", "not a whole number");
     in_proxy("header_up", "3:1", "wrong number of arguments");
-    in_proxy("header_up Upgrade x", "3:11", "single connection");
+    in_proxy("header_up TE x", "3:11", "single connection");
+    in_site("basic_auth {\n{env.ADMIN} x\n}", "3:1", "replaces this placeholder");
     in_proxy("header_up Host {env.HOST}", "3:16", "no placeholder `{env.HOST}`");
     in_proxy("trusted_proxies private_ranges", "3:1", "subdirective `trusted_proxies`");
 }

@@ -7,8 +7,11 @@ use twinsite_model::spec::RouteSpec;
 #[track_caller]
 fn assert_route(directives: &str, keys: &str) {
     let mut route = adapted(&site(directives)).routes.remove(0);
-    (route.hosts, route.upstreams, route.matches.scheme) = (Vec::new(), Vec::new(), None);
     let mut expected: RouteSpec = toml::from_str(&format!("name = '{}'\n{keys}", route.name)).unwrap();
+    if !route.upstreams.is_empty() {
+        expected.upgrades = vec!["*".to_owned()];
+    }
+    (route.hosts, route.upstreams, route.matches.scheme) = (Vec::new(), Vec::new(), None);
     expected.normalize_path = expected.path != "/*";
     if !keys.contains("balance") {
         expected.balance = route.balance;

@@ -198,3 +198,13 @@ fn a_warning_in_a_snippet_is_reported_once() {
     let traps = adapted(text).traps;
     assert_eq!(traps.iter().filter(|trap| trap.what.contains("cleartext")).count(), 1, "{traps:#?}");
 }
+
+#[test]
+fn upgrades_keep_their_meaning_or_get_a_warning() {
+    let text = site(
+        "reverse_proxy a:1 {\nheader_up Upgrade {header.Upgrade}\ntransport http {\nmax_conns_per_host 9\n}\n}",
+    );
+    assert_warning(&text, "3:11", "is not needed");
+    assert_warning(&text, "5:1", "also counts WebSockets");
+    assert_eq!(adapted(&text).routes[0].upgrades, ["*"]);
+}
