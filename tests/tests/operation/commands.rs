@@ -126,7 +126,8 @@ async fn a_failed_start_keeps_the_log_that_it_names() {
         lab: None,
     };
     let error = twinsite_lab::process::Cluster::start(options, &mut |_| ()).await.unwrap_err().to_string();
-    let log = PathBuf::from(error.split([' ', ':']).find(|word| word.ends_with(".log")).expect(&error));
+    let mut words = error.split([' ', ':']).map(PathBuf::from);
+    let log = words.find(|word| word.extension().is_some_and(|extension| extension == "log")).expect(&error);
     assert!(log.exists(), "{error}");
     fs::remove_dir_all(log.ancestors().nth(2).unwrap()).unwrap();
 }

@@ -234,7 +234,7 @@ async fn connect_unix(path: impl AsRef<std::path::Path>) -> io::Result<UnixStrea
     loop {
         match UnixStream::connect(&path).await {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                tokio::time::sleep(FULL_QUEUE_PAUSE).await
+                tokio::time::sleep(FULL_QUEUE_PAUSE).await;
             }
             connected => return connected,
         }
