@@ -78,9 +78,8 @@ fn check_headers(seen: &dyn Fn(&str) -> Option<String>, host: &str, client: &str
 /// through both nodes.
 #[track_caller]
 fn check_guests(together: &RoomReport, domain: &str) {
-    let host = format!("{domain}:{HTTPS_PORT}");
     for guest in &together.guests {
-        check_headers(&|name| guest.headers.get(name).cloned(), &host, &guest.from);
+        check_headers(&|name| guest.headers.get(name).cloned(), domain, &guest.from);
     }
     let ways: BTreeSet<_> = together.guests.iter().map(|guest| (&guest.transport, &guest.via)).collect();
     let addresses: BTreeSet<_> = together.guests.iter().map(|guest| &guest.from).collect();
@@ -92,7 +91,7 @@ fn check_idle_timeouts(service: &Service) {
     let agreed = service.agreed();
     let routes = agreed["route"].as_array().unwrap();
     let route = routes.iter().find(|route| route["name"].as_str() == Some("socket-io")).unwrap();
-    for silence in ["body_idle_timeout", "tunnel_idle_timeout"] {
+    for silence in ["response_timeout", "body_idle_timeout", "tunnel_idle_timeout"] {
         assert_eq!(route[silence].as_str(), Some("10m"), "{route}");
     }
 }

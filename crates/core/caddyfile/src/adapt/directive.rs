@@ -131,6 +131,11 @@ fn item<'d>(
     let what = match name {
         "redir" => Answer(Handler::Redirect(response::redirect(directive, arguments, notes)?)),
         "respond" => Answer(Handler::Respond(response::respond(directive, arguments, notes)?)),
+        "abort" => {
+            let what = "`abort` becomes an empty 403; Caddy closes the connection without a response";
+            notes.warn(place, what, "write `respond 403`, with the same matcher");
+            Answer(Handler::Respond(RespondSpec { status: 403, body: Template::default() }))
+        }
         "error" => Answer(Handler::Error(response::error(directive, arguments, notes)?)),
         "reverse_proxy" => {
             Answer(Handler::Proxy(Box::new(proxy::read(directive, arguments, backends, notes)?)))

@@ -96,6 +96,8 @@ impl Options {
                     );
                 }
             }
+            "http_port" if line::one(option, "http_port 80", notes)?.text == "80" => {}
+            "https_port" if line::one(option, "https_port 443", notes)?.text == "443" => {}
             "http_port" | "https_port" | "default_bind" => {
                 let what = format!("the option `{name}` is not supported");
                 return notes.error(
@@ -130,6 +132,9 @@ impl Options {
                 let versions = line::some(one, "protocols h1 h2", notes)?;
                 if let Some(h3) = versions.iter().find(|version| version.text == "h3") {
                     notes.warn(&h3.place, "twinsite supports no HTTP/3; clients use HTTP/2", "remove `h3`");
+                }
+                if versions.iter().all(|version| !version.text.starts_with("h2")) {
+                    notes.warn(place, "twinsite always offers HTTP/2 too", "add `h2`");
                 }
                 let known = |version: &&Word| !matches!(version.text.as_str(), "h1" | "h2" | "h2c" | "h3");
                 if let Some(other) = versions.iter().find(known) {
@@ -193,6 +198,8 @@ impl Options {
             return line::usage_error(one, FORM, notes);
         }
         ranges::add(ranges, &mut self.trusted_proxies, notes);
+        let what = "behind these proxies, `ip_hash`, `protocol` and `{scheme}` follow their headers; in Caddy they follow the connection";
+        notes.warn(&one.name.place, what, "check the lines that use them");
         Some(())
     }
 }

@@ -45,6 +45,8 @@ pub(super) struct Rule {
     pub(super) up: HeaderChanges,
     pub(super) down: HeaderChanges,
     pub(super) transport: Transport,
+    /// Whether its upstreams use TLS.
+    pub(super) has_tls: bool,
     /// Whether Caddy runs active health checks on these upstreams.
     pub(super) is_probed: bool,
 }
@@ -106,6 +108,9 @@ pub(super) fn read(
         notes.warn(place, what, "write `fail_duration 30s`");
         (eject_status, eject_latency) = (Vec::new(), None);
     }
+    if is_probed {
+        health.warn_of_defaults(place, notes);
+    }
     backends.health.add(health, notes);
     let transport = transport.unwrap_or_default();
     if let Some((idle, at)) = &transport.idle {
@@ -116,7 +121,12 @@ pub(super) fn read(
                 );
                 notes.warn(at, what, "use the same value for all routes");
             }
-            _ => backends.idle.clone_from(&transport.idle),
+            _ => {
+                let what =
+                    "twinsite has one limit of idle connections, so this line applies to all upstreams";
+                notes.warn(at, what, "check `idle_per_upstream_max` under [proxy]");
+                backends.idle.clone_from(&transport.idle);
+            }
         }
     }
     let upstreams = match (dynamic, to.first()) {
@@ -150,6 +160,7 @@ pub(super) fn read(
     let (policy, policy_line) = policy.unwrap_or((Policy::Plain(Balance::RoundRobin), directive));
     Some(Rule {
         has_several_instances: upstreams.len() > 1 || dynamic.is_some(),
+        has_tls: upstreams.iter().any(|index| backends.pool.has_tls(*index)),
         upstreams,
         policy,
         policy_place: policy_line.name.place.clone(),
@@ -260,6 +271,13 @@ impl<'d> ProxyParser<'d> {
                 let remedy = "remove it; event streams and gRPC may be quiet, and other responses end after the route's `body_idle_timeout`";
                 notes.warn(place, what, remedy);
             }
+            name @ ("request_buffers" | "response_buffers" | "buffer_requests" | "buffer_responses"
+            | "max_buffer_size") => {
+                let what =
+                    format!("`{name}` was omitted: twinsite forwards each part of a body as it arrives");
+                notes.warn(place, what, "remove it, and check that the upstream accepts a body in chunks");
+            }
+            "verbose_logs" => notes.warn(place, "`verbose_logs` has no meaning here", "remove it"),
             "stream_timeout" => {
                 line::one(one, "stream_timeout DURATION", notes)?;
                 let what = "`stream_timeout`: twinsite never closes an active WebSocket, however old it is";

@@ -148,7 +148,10 @@ impl RouteBuilder<'_> {
             _ => None,
         };
         let changes = headers::in_response_order(way.answer.iter().map(AsRef::as_ref));
-        spec.response_headers = headers::combine(down.into_iter().chain(changes), notes)?;
+        spec.response_headers = match down {
+            Some(down) => headers::combine_with_upstream(down, changes, notes)?,
+            None => headers::combine(changes, notes)?,
+        };
         let mut spread_by = None;
         match answer {
             Handler::Redirect(redirect) => spec.redirect = Some(redirect.clone()),
@@ -190,12 +193,19 @@ impl RouteBuilder<'_> {
         spec.upgrades = vec!["*".to_owned()];
         let changes = way.request.iter().map(AsRef::as_ref).chain([&rule.up]);
         spec.request_headers = headers::combine(changes, notes)?;
+        if !way.request.iter().map(AsRef::as_ref).chain([&rule.up]).any(|one| one.changes("x-real-ip")) {
+            headers::hide_client(&mut spec.request_headers);
+        }
+        if rule.has_tls && !rule.up.changes("host") {
+            let what = "an upstream with TLS gets the client's `Host`; since version 2.11, Caddy sends the upstream's address";
+            notes.warn(
+                self.place,
+                what,
+                "write `header_up Host {upstream_hostport}`, or `header_up Host {hostport}`",
+            );
+        }
         spec.compress = way.compress.to_vec();
-        let transport = &rule.transport;
-        spec.connect_timeout = transport.connect_timeout.unwrap_or(spec.connect_timeout);
-        spec.response_timeout = transport.response_timeout.unwrap_or(spec.response_timeout);
-        spec.body_idle_timeout = transport.body_idle_timeout.unwrap_or(spec.body_idle_timeout);
-        spec.tunnel_idle_timeout = transport.tunnel_idle_timeout.unwrap_or(spec.tunnel_idle_timeout);
+        rule.transport.put_into(spec, self.place, notes);
         let is_socket_io = rooms::is_socket_io(spec);
         if is_socket_io && rule.has_several_instances {
             rooms::keep_together(rule, spec, self.adapt_options, notes);

@@ -6,6 +6,7 @@ mod examples;
 mod fuzz;
 mod gateway;
 mod https;
+mod meaning;
 mod order;
 mod pitfalls;
 mod requests;

@@ -4,7 +4,7 @@ use super::diagnostics::{Diagnostics, shown};
 use crate::document::Directive;
 
 /// The supported directives, in Caddy's order.
-pub(super) const ORDER: [&str; 17] = [
+pub(super) const ORDER: [&str; 18] = [
     "handle_errors",
     "root",
     "header",
@@ -18,6 +18,7 @@ pub(super) const ORDER: [&str; 17] = [
     "encode",
     "handle",
     "route",
+    "abort",
     "error",
     "respond",
     "reverse_proxy",
@@ -34,13 +35,16 @@ pub(super) fn report<T>(directive: &Directive, notes: &mut Diagnostics) -> Optio
             notes.warn(place, format!("`{name}` has no meaning here"), remedy);
             return None;
         }
+        "tracing" | "push" => {
+            notes.warn(place, format!("`{name}` was omitted, which changes no response"), "remove it");
+            return None;
+        }
         "php_fastcgi" | "templates" | "fs" | "acme_server" => {
             "serve it from an upstream, and point `reverse_proxy` at that upstream"
         }
         "method" => "make the upstream accept the client's method",
         "map" | "vars" => "write each value where it is used, with a `handle` block for each case",
         "forward_auth" => "use `basic_auth`, or authenticate users in the upstream",
-        "abort" => "write `respond 403`, with the same matcher",
         "intercept" | "copy_response" => "remove it: twinsite passes on the responses of upstreams unchanged",
         "rate_limit" => {
             "limit requests in the upstream; a full node gives each client a fair share without any setting"
@@ -49,7 +53,7 @@ pub(super) fn report<T>(directive: &Directive, notes: &mut Diagnostics) -> Optio
             "remove it: the [[floating_ip]], and `http` and `https` of each [[node]], set the addresses"
         }
         "tls" | "log" => "write it in the site's own block, outside of `handle` and `route`",
-        "tracing" | "metrics" => "remove it: each node has its own metrics and log",
+        "metrics" => "remove it: each node has its own metrics and log",
         "gzip" => "it belongs to Caddy 1; write `encode gzip`",
         "proxy" => &of_caddy_1(directive),
         _ => &format!("remove it; the supported directives are {}, handle_path and tls", ORDER.join(", ")),

@@ -96,7 +96,9 @@ struct Walker<'a, 'n> {
 
 impl<'a> Walker<'a, '_> {
     fn site(&mut self, site: &'a Site<'a>, target: &HostGroup, is_behind_proxy: bool) {
-        let scheme = (target.port.is_none() || !is_behind_proxy).then_some(target.scheme);
+        // A proxy in front may report HTTPS for a request that Caddy gives to an HTTP site.
+        let is_sure = !is_behind_proxy || (target.port.is_none() && target.scheme == Scheme::Https);
+        let scheme = is_sure.then_some(target.scheme);
         let condition =
             Condition { hosts: target.hosts.clone(), scheme, port: target.port, ..Condition::default() };
         let way = Branch { condition, ..Branch::default() };

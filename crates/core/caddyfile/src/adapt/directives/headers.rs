@@ -1,15 +1,16 @@
-//! Parses and combines header edits: `header`, `request_header`, `header_up` and `header_down`.
+//! Parses header edits: `header`, `request_header`, `header_up` and `header_down`.
+
+mod combined;
+
+pub(crate) use combined::{combine, combine_with_upstream, hide_client, in_response_order};
 
 use super::rewrite;
 use crate::adapt::diagnostics::{Diagnostics, shown};
 use crate::adapt::values::{line, template};
 use crate::document::{Directive, Word};
 use crate::location::SourceLocation;
-use std::collections::BTreeMap;
 use std::mem;
-use twinsite_model::spec::{
-    HeaderEdits, HeaderName, HeaderReplacement, RegexPattern, RewriteSpec, Template, Variable,
-};
+use twinsite_model::spec::{HeaderName, RegexPattern, RewriteSpec, Template, Variable};
 
 /// Selects request headers or response headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,6 +48,11 @@ impl HeaderChanges {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.list.is_empty()
+    }
+
+    /// Whether a line names this header, which is given in lower case.
+    pub(crate) fn changes(&self, name: &str) -> bool {
+        self.list.iter().any(|(other, _)| other.as_str() == name)
     }
 
     /// Reads `FIELD VALUE` of a line, or the lines of a block.
@@ -98,10 +104,10 @@ impl HeaderChanges {
         let is_same = |(other, done): &(HeaderName, HeaderOp)| {
             *other == name && mem::discriminant(done) == mem::discriminant(&what)
         };
-        if !matches!(what, HeaderOp::Remove | HeaderOp::Replace(..)) && self.list.iter().any(is_same) {
-            let problem = format!("`{}` is written twice", shown(&field.text));
-            notes.error::<()>(&field.place, problem, "write it once: Caddy uses only the last one");
-            return;
+        if matches!(what, HeaderOp::Set(_) | HeaderOp::Default(_)) && self.list.iter().any(is_same) {
+            let problem =
+                format!("`{}` is written twice, and only the last value applies", shown(&field.text));
+            notes.warn(&field.place, problem, "write it once");
         }
         self.list.push((name, what));
     }
@@ -178,14 +184,14 @@ impl HeaderChanges {
         }
         self.is_deferred |= sign == ">" && of == HeaderSide::Answer;
         let value = match values {
-            [value] => value,
-            [] => {
-                let what = format!("`{}` has no value", shown(&field.text));
-                return notes.error(
-                    &field.place,
-                    what,
-                    "write the value, or `-` before the name to remove it",
+            [value] if !value.text.is_empty() => value,
+            [] | [_] => {
+                let what = format!(
+                    "Caddy sends `{}` with an empty value; twinsite sends no empty header",
+                    shown(&field.text)
                 );
+                notes.warn(&field.place, what, "write a value, or `-` before the name to remove the header");
+                return matches!(sign, "" | ">").then_some((name, HeaderOp::Remove));
             }
             [find, replacement] if matches!(sign, "" | ">") => {
                 return Some((
@@ -243,88 +249,10 @@ fn is_forwarding_header(name: &str) -> bool {
 /// Whether twinsite already sets this request header to this value.
 fn is_ours(name: &str, value: &str) -> bool {
     match name {
-        "x-forwarded-for" | "x-real-ip" => matches!(value, "{remote_ip}" | "{client_ip}"),
+        "x-real-ip" => value == "{client_ip}",
         "x-forwarded-proto" => value == "{scheme}",
-        "x-forwarded-host" | "host" => matches!(value, "{host}" | "{hostport}"),
+        "x-forwarded-host" | "host" => value == "{hostport}",
         "x-forwarded-port" => value == "{port}",
         _ => false,
     }
-}
-
-/// Returns response header edits in Caddy's order: immediate edits from the outside in, then deferred edits
-/// from the inside out.
-pub(crate) fn in_response_order<'c>(
-    changes: impl DoubleEndedIterator<Item = &'c HeaderChanges> + Clone,
-) -> Vec<&'c HeaderChanges> {
-    let at_once = changes.clone().filter(|changes| !changes.is_deferred);
-    at_once.chain(changes.rev().filter(|changes| changes.is_deferred)).collect()
-}
-
-/// The net effect on one header: whether the incoming value is kept, and the added values.
-#[derive(Debug, Default)]
-struct Outcome<'c> {
-    is_kept: bool,
-    values: Vec<&'c Template>,
-    replacements: Vec<(&'c RegexPattern, &'c Template)>,
-}
-
-/// Combines the edits, in order, into the header edits of a route.
-pub(crate) fn combine<'c>(
-    changes: impl IntoIterator<Item = &'c HeaderChanges>,
-    notes: &mut Diagnostics,
-) -> Option<HeaderEdits> {
-    let mut outcomes: BTreeMap<&HeaderName, Outcome<'c>> = BTreeMap::new();
-    let mut defaults = BTreeMap::new();
-    let mut last = None;
-    let untouched = || Outcome { is_kept: true, ..Outcome::default() };
-    for one in changes {
-        last = Some(&one.place);
-        for (name, what) in &one.list {
-            let outcome = outcomes.entry(name).or_insert_with(untouched);
-            match what {
-                HeaderOp::Add(value) => outcome.values.push(value),
-                HeaderOp::Set(value) => *outcome = Outcome { values: vec![value], ..Outcome::default() },
-                HeaderOp::LeftToTwinsite => *outcome = untouched(),
-                HeaderOp::Remove => {
-                    *outcome = Outcome::default();
-                    // Caddy defers a default, so only a deferred removal comes after it.
-                    if one.is_deferred {
-                        defaults.remove(name);
-                    }
-                }
-                HeaderOp::Replace(find, replacement) => outcome.replacements.push((find, replacement)),
-                HeaderOp::Default(value) => drop(defaults.insert(name.clone(), value.clone())),
-            }
-        }
-    }
-    let mut edits = HeaderEdits { default: defaults, ..HeaderEdits::default() };
-    for (name, outcome) in outcomes {
-        edits.replace.extend(outcome.replacements.into_iter().map(|(regex, replace)| HeaderReplacement {
-            name: name.clone(),
-            regex: regex.clone(),
-            replace: replace.clone(),
-        }));
-        match (outcome.is_kept, outcome.values.as_slice()) {
-            (true, []) => {}
-            (true, [value]) => {
-                edits.add.insert(name.clone(), (*value).clone());
-            }
-            (false, []) => {
-                edits.remove.insert(name.clone());
-            }
-            (false, [value]) => {
-                edits.set.insert(name.clone(), (*value).clone());
-            }
-            (false, [value, more]) => {
-                edits.set.insert(name.clone(), (*value).clone());
-                edits.add.insert(name.clone(), (*more).clone());
-            }
-            _ => {
-                let what = format!("`{name}` gets more values than a route can add");
-                let remedy = "write them as one value, with commas between them";
-                return last.and_then(|place| notes.error(place, what, remedy));
-            }
-        }
-    }
-    Some(edits)
 }

@@ -227,6 +227,14 @@ impl ParsedMatcher {
             notes.error::<()>(&name.place, what, "remove the value, or write `not header FIELD VALUE`");
             return;
         }
+        // The protocols that define these headers ignore case in their values.
+        let ignores_case = ["accept", "connection", "content-type", "host", "upgrade"];
+        if value.text.chars().any(char::is_alphabetic)
+            && !ignores_case.iter().any(|it| name.text.eq_ignore_ascii_case(it))
+        {
+            let what = "twinsite ignores case in the value of a header; Caddy does not";
+            notes.warn(&value.place, what, "write `header_regexp` if case matters, as in a secret");
+        }
         match Pattern::try_from(value.text.clone()) {
             Ok(pattern) => self.headers.entry(name.text.to_ascii_lowercase()).or_default().push(pattern),
             Err(error) => {

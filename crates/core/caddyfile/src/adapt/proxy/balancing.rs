@@ -76,6 +76,11 @@ fn plain(name: &Word, options: &[Word], notes: &mut Diagnostics) -> Option<Balan
         "round_robin" => Balance::RoundRobin,
         "least_conn" => Balance::LeastConn,
         "first" => Balance::First,
+        "random_choose" => {
+            let what = "`random_choose`: twinsite compares the load of all upstreams";
+            notes.warn(&name.place, what, "write `least_conn`");
+            return Some(Balance::LeastConn);
+        }
         "random" => {
             notes.warn(
                 &name.place,

@@ -27,6 +27,19 @@ impl ParsedHealth {
         self.eject_for.is_some() || self.eject_after.is_some()
     }
 
+    /// Warns where Caddy's defaults are more patient with a health page than twinsite's.
+    pub(crate) fn warn_of_defaults(&self, place: &SourceLocation, notes: &mut Diagnostics) {
+        let ours = HealthSpec::default();
+        if self.timeout.is_none() {
+            let what = format!("Caddy waits 5s for the health page, and twinsite {}", ours.timeout);
+            notes.warn(place, what, "keep this if the page is fast, or write `health_timeout`");
+        }
+        if self.interval.is_none() {
+            let what = format!("Caddy probes every 30s, and each node of twinsite every {}", ours.interval);
+            notes.warn(place, what, "keep this if the page is cheap, or write `health_interval`");
+        }
+    }
+
     /// Parses a line if it is a health setting, and returns whether it was.
     pub(crate) fn line(&mut self, line: &Directive, notes: &mut Diagnostics) -> bool {
         const MS: Duration = Duration::from_millis(1);
@@ -85,6 +98,14 @@ impl Health {
         if let (Some((_, place)), None) = (&parsed.eject_after, &parsed.eject_for) {
             let what = "without `fail_duration` Caddy counts no failures; twinsite counts them, and ejects an upstream for 5s";
             notes.warn(place, what, "write `fail_duration`, or remove `max_fails`");
+        }
+        if let (Some((2.., place)), Some(_)) = (&parsed.eject_after, &parsed.eject_for) {
+            let what = "twinsite counts failures in a row; Caddy counts all within `fail_duration`";
+            notes.warn(
+                place,
+                what,
+                "write a lower `max_fails` if occasional failures should eject an upstream",
+            );
         }
         let Some(first) = &mut self.first else {
             self.first = Some(parsed);

@@ -3,10 +3,10 @@
 use super::upstream::BackendProtocol;
 use crate::adapt::diagnostics::{Diagnostics, shown};
 use crate::adapt::values::{duration, line};
-use crate::document::Directive;
+use crate::document::{Directive, Word};
 use crate::location::SourceLocation;
 use std::time::Duration;
-use twinsite_model::spec::{HumanDuration, ProxyProtocol, UpstreamTlsSpec};
+use twinsite_model::spec::{HumanDuration, ProxyProtocol, RouteSpec, UpstreamTlsSpec};
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -20,9 +20,10 @@ pub(crate) struct Transport {
     pub(super) speaks: Option<(BackendProtocol, SourceLocation)>,
     pub(super) tls: UpstreamTlsSpec,
     pub(crate) connect_timeout: Option<HumanDuration>,
-    pub(crate) response_timeout: Option<HumanDuration>,
-    pub(crate) body_idle_timeout: Option<HumanDuration>,
-    pub(crate) tunnel_idle_timeout: Option<HumanDuration>,
+    /// Limit on the wait for a response head.
+    head_timeout: Option<Duration>,
+    /// Limit on each wait for data from the upstream: for a head, in a body, and in a tunnel.
+    read_timeout: Option<Duration>,
     /// Whether `versions` lists HTTP/1.1.
     pub(super) allows_http1: bool,
     pub(super) keep_alive_timeout: Option<HumanDuration>,
@@ -58,6 +59,33 @@ impl Transport {
         transport
     }
 
+    /// Sets the timeouts of a route, and warns of the limits that the Caddyfile does not have.
+    pub(crate) fn put_into(&self, spec: &mut RouteSpec, place: &SourceLocation, notes: &mut Diagnostics) {
+        spec.connect_timeout = self.connect_timeout.unwrap_or(spec.connect_timeout);
+        let head_timeout = self.head_timeout.into_iter().chain(self.read_timeout).min();
+        let mut limits = Vec::new();
+        match head_timeout {
+            Some(timeout) => spec.response_timeout = HumanDuration(timeout.min(HOUR)),
+            None => limits.push(format!("a response or long poll after {}", spec.response_timeout)),
+        }
+        match self.read_timeout {
+            Some(timeout) => {
+                spec.body_idle_timeout = HumanDuration(timeout.min(HOUR));
+                spec.tunnel_idle_timeout = HumanDuration(timeout);
+            }
+            None => limits.push(format!(
+                "a quiet stream or paused download after {}, and an idle WebSocket after {}",
+                spec.body_idle_timeout, spec.tunnel_idle_timeout
+            )),
+        }
+        if !limits.is_empty() {
+            let what =
+                format!("Caddy waits without a limit here; twinsite gives up on {}", limits.join(", on "));
+            let remedy = "keep these timeouts, or write `read_timeout 1h` in `transport http`";
+            notes.warn(place, what, remedy);
+        }
+    }
+
     fn line(&mut self, one: &Directive, notes: &mut Diagnostics) -> Option<()> {
         let place = &one.name.place;
         match one.name.text.as_str() {
@@ -76,6 +104,11 @@ impl Transport {
                 self.speaks_tls(place, notes);
                 self.tls.ca_file = Some(line::absolute_path(file, notes)?);
             }
+            "tls_trust_pool" => {
+                let file = trusted_file(one, notes)?;
+                self.speaks_tls(place, notes);
+                self.tls.ca_file = Some(line::absolute_path(file, notes)?);
+            }
             "tls_server_name" => {
                 let name = line::one(one, "tls_server_name NAME", notes)?;
                 self.speaks_tls(place, notes);
@@ -87,22 +120,20 @@ impl Transport {
             }
             // Caddy takes 0 for its default, and for no limit. A route's longest timeouts stand for no limit.
             "dial_timeout" if duration::is_zero(one) => {}
-            "response_header_timeout" if duration::is_zero(one) => {
-                self.response_timeout = Some(HumanDuration(HOUR));
-            }
-            "read_timeout" | "write_timeout" if duration::is_zero(one) => {
-                self.body_idle_timeout = Some(HumanDuration(HOUR));
-                self.tunnel_idle_timeout = Some(HumanDuration(WEEK));
-            }
+            "response_header_timeout" if duration::is_zero(one) => self.head_timeout = Some(HOUR),
+            "read_timeout" if duration::is_zero(one) => self.read_timeout = Some(WEEK),
             "dial_timeout" => {
                 self.connect_timeout =
                     Some(HumanDuration(duration::of_line(one, 10 * MS..=60 * SECOND, notes)?));
             }
             "response_header_timeout" => {
-                self.response_timeout = Some(HumanDuration(duration::of_line(one, 10 * MS..=HOUR, notes)?));
+                self.head_timeout = Some(duration::of_line(one, 10 * MS..=HOUR, notes)?);
             }
-            "read_timeout" | "write_timeout" => {
-                self.set_idle_timeout(duration::of_line(one, SECOND..=WEEK, notes)?, one, notes);
+            "read_timeout" => self.set_read_timeout(one, notes)?,
+            "write_timeout" => {
+                duration::of_line(one, Duration::ZERO..=WEEK, notes)?;
+                let what = "`write_timeout` was omitted: a route has one idle timeout for both directions";
+                notes.warn(place, what, "remove it; `read_timeout` sets that timeout");
             }
             "keepalive" if one.arguments.first().is_some_and(|word| word.text == "off") => {
                 self.idle = Some((0, place.clone()));
@@ -128,6 +159,8 @@ impl Transport {
             | "write_buffer"
             | "dial_fallback_delay"
             | "expect_continue_timeout"
+            | "max_response_header"
+            | "tls_curves"
             | "tls_timeout") => {
                 notes.warn(place, format!("`{name}` has no meaning here"), "remove it");
             }
@@ -149,7 +182,7 @@ impl Transport {
             }
             _ => {
                 let remedy = "remove it; the supported options are versions, tls, tls_insecure_skip_verify, \
-                              tls_trusted_ca_certs, tls_server_name, dial_timeout, response_header_timeout, \
+                              tls_trust_pool, tls_server_name, dial_timeout, response_header_timeout, \
                               read_timeout, write_timeout, keepalive, keepalive_idle_conns, max_conns_per_host, \
                               proxy_protocol and compression off";
                 return line::unknown("option", &one.name, remedy, notes);
@@ -162,6 +195,14 @@ impl Transport {
         for version in line::some(one, "versions 1.1", notes)? {
             match version.text.as_str() {
                 "1.1" => self.allows_http1 = true,
+                "2" if one.arguments.iter().all(|other| other.text == "2") => {
+                    let what = "twinsite speaks only HTTP/1.1 to an upstream with TLS, so gRPC cannot pass";
+                    notes.warn(
+                        &version.place,
+                        what,
+                        "let a gRPC upstream listen without TLS, and write `versions h2c`",
+                    );
+                }
                 "2" => {}
                 "h2c"
                     if self.speaks.as_ref().is_some_and(|(speaks, _)| *speaks == BackendProtocol::Https) =>
@@ -191,18 +232,14 @@ impl Transport {
         self.speaks = Some((BackendProtocol::Https, place.clone()));
     }
 
-    /// Keeps the longer of the read and write timeouts, because a route has one idle timeout for both directions.
-    fn set_idle_timeout(&mut self, silence: Duration, one: &Directive, notes: &mut Diagnostics) {
+    fn set_read_timeout(&mut self, one: &Directive, notes: &mut Diagnostics) -> Option<()> {
+        let silence = duration::of_line(one, SECOND..=WEEK, notes)?;
         if silence > HOUR {
-            let what = format!(
-                "`{}`: only a WebSocket may be idle for that long; a body may be idle for at most an hour",
-                one.name.text
-            );
+            let what = "`read_timeout`: only a WebSocket may be idle for that long; a body may be idle for at most an hour";
             notes.warn(&one.name.place, what, "write at most `1h` if that is enough for WebSockets");
         }
-        let longer = |before: Option<HumanDuration>, now| before.max(Some(HumanDuration(now)));
-        self.body_idle_timeout = longer(self.body_idle_timeout, silence.min(HOUR));
-        self.tunnel_idle_timeout = longer(self.tunnel_idle_timeout, silence);
+        self.read_timeout = Some(silence);
+        Some(())
     }
 
     fn idle_connections(&mut self, one: &Directive, notes: &mut Diagnostics) -> Option<()> {
@@ -211,8 +248,9 @@ impl Transport {
         if number > 10_000 {
             return notes.error(&one.name.place, format!("{number} is out of bounds"), "use 0 to 10000");
         }
-        // The per-host limit wins, because twinsite's limit is per upstream.
-        if self.idle.is_none() || one.name.text.ends_with("_per_host") {
+        // Caddy takes 0 for its default. The per-host limit wins, because twinsite's limit is per upstream.
+        let is_off = matches!(self.idle, Some((0, _)));
+        if number > 0 && !is_off && (self.idle.is_none() || one.name.text.ends_with("_per_host")) {
             self.idle = Some((number, one.name.place.clone()));
         }
         Some(())
@@ -225,5 +263,17 @@ fn proxy_protocol(one: &Directive, notes: &mut Diagnostics) -> Option<ProxyProto
         "v1" => Some(ProxyProtocol::V1),
         "v2" => Some(ProxyProtocol::V2),
         _ => line::unknown("version", version, "write `v1` or `v2`", notes),
+    }
+}
+
+/// `tls_trust_pool file FILE`, or a block with `pem_file FILE`.
+fn trusted_file<'d>(one: &'d Directive, notes: &mut Diagnostics) -> Option<&'d Word> {
+    const FORM: &str = "tls_trust_pool file /FILE.pem";
+    match (one.arguments.as_slice(), one.block.as_deref()) {
+        ([kind, file], None) if kind.text == "file" => Some(file),
+        ([kind], Some([inner])) if kind.text == "file" && inner.name.text == "pem_file" => {
+            line::one(inner, FORM, notes)
+        }
+        _ => line::usage_error(one, FORM, notes),
     }
 }

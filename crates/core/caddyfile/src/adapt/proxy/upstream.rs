@@ -189,6 +189,11 @@ impl Pool {
         self.list.get(index).map(|backend| &backend.place)
     }
 
+    /// Whether the backend at this index uses TLS.
+    pub(crate) fn has_tls(&self, index: usize) -> bool {
+        self.list.get(index).is_some_and(|backend| backend.tls.is_some())
+    }
+
     /// Merges the settings of one `reverse_proxy` into a backend, and returns the backend's index.
     pub(crate) fn add(
         &mut self,

@@ -61,12 +61,12 @@ fn headers_are_removed_set_and_added() {
 
 #[test]
 fn headers_that_twinsite_already_sets_are_dropped() {
-    let up = "header_up X-Forwarded-For {remote_host}\nheader_up X-Forwarded-Proto {scheme}\nheader_up X-Forwarded-Host {host}\n\
+    let up = "header_up X-Forwarded-Proto {scheme}\nheader_up X-Forwarded-Host {hostport}\n\
               header_up X-Forwarded-Port {port}\nheader_up X-Real-IP {client_ip}\nheader_up Host {http.request.hostport}";
     assert_eq!(only(&format!("reverse_proxy a:1 {{\n{up}\n}}")), "rest: /* -> a RoundRobin");
     assert_eq!(only("reverse_proxy a:1 {\nheader_up Host b.org\n}"), "rest: /* -> a RoundRobin >host=b.org");
     assert_eq!(
-        only("request_header X-Real-IP x\nreverse_proxy a:1 {\nheader_up X-Real-IP {remote_host}\n}"),
+        only("request_header X-Real-IP x\nreverse_proxy a:1 {\nheader_up X-Real-IP {client_ip}\n}"),
         "rest: /* -> a RoundRobin"
     );
 }

@@ -42,7 +42,7 @@ fn options() {
 
 #[test]
 fn unsupported_directives() {
-    for name in ["forward_auth", "php_fastcgi", "abort", "bind", "vars", "nonsense", "intercept"] {
+    for name in ["forward_auth", "php_fastcgi", "bind", "vars", "nonsense", "intercept"] {
         in_site(&format!(" {name} x"), "2:2", &format!("directive `{name}` is not supported"));
     }
     in_site("handle {\ntls /a /b\n}", "3:1", "directive `tls`");
@@ -99,7 +99,6 @@ fn matchers() {
 #[test]
 fn headers() {
     in_site("header X-A b c d", "2:16", "too many values");
-    in_site("header X-A", "2:8", "has no value");
     in_site("header -X-A b", "2:13", "takes no value");
     in_site("header -X-*", "2:8", "several headers");
     in_site("header Connection close", "2:8", "single connection");
@@ -107,7 +106,6 @@ fn headers() {
     in_site("header", "2:1", "headers are missing");
     in_site("header X-A b {\nX-B c\n}", "2:1", "unsupported form");
     in_site("header {\nmatch status 200\nX-A b\n}", "3:1", "tests the response");
-    in_site("header {\n+X-A b\n+X-A c\n}", "4:1", "written twice");
     in_site("header +X-A a\nheader +X-A b\nrespond x", "3:1", "more values");
     in_site("request_header ?X-A b", "2:16", "a default value");
     in_site("header X-A {nonsense}", "2:12", "no placeholder `{nonsense}`");
@@ -123,7 +121,7 @@ fn answers() {
     in_site("respond a 999", "2:11", "not the status");
     in_site("respond a b c", "2:13", "too many arguments");
     in_site("respond x 204", "2:9", "has no body");
-    in_site("respond x {\nclose\n}", "3:1", "option `close`");
+    in_site("respond x {\nopen\n}", "3:1", "option `open`");
     in_site("redir \"a\nb\"", "2:7", "control character");
     in_site("encode br", "2:8", "encoding `br`");
     in_site("encode {\ngzip 9\n}", "3:6", "twinsite chooses");
@@ -147,7 +145,7 @@ fn upstreams() {
 
 #[test]
 fn proxies() {
-    in_proxy("lb_policy random_choose 2", "3:11", "policy `random_choose`");
+    in_proxy("lb_policy fastest", "3:11", "policy `fastest`");
     in_proxy("lb_policy ip_hash x", "3:19", "has no options");
     in_proxy("lb_policy weighted_round_robin 1", "3:1", "1 weights for 2 upstreams");
     in_proxy("lb_policy weighted_round_robin 1 0", "3:34", "not a weight");
@@ -184,7 +182,7 @@ fn transports() {
     in_transport("compression on", "4:13", "only if the client does");
     in_transport("keepalive_idle_conns 20000", "4:1", "out of bounds");
     in_transport("resolvers 1.1.1.1", "4:1", "option `resolvers`");
-    in_transport("max_response_header 5", "4:1", "option `max_response_header`");
+    in_transport("tls_trust_pool system", "4:1", "wrong number of arguments");
     in_site("reverse_proxy http://a:1 {\ntransport http {\ntls\n}\n}", "2:15", "protocol of `transport`");
 }
 

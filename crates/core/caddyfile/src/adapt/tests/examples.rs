@@ -34,8 +34,9 @@ fn two_sites() -> AdaptOptions {
 fn the_meeting_service() {
     let adapted = adapt(&document(MEETING), &adapt_options()).unwrap();
     assert_eq!(toml(&adapted), include_str!("meeting.toml"));
-    let places: Vec<_> = adapted.traps.iter().map(|trap| trap.place.line).collect();
-    assert_eq!(places, [1, 7, 8, 9, 14, 15, 16, 22, 23, 28, 37]);
+    let mut places: Vec<_> = adapted.traps.iter().map(|trap| trap.place.line).collect();
+    places.dedup();
+    assert_eq!(places, [1, 7, 8, 9, 14, 15, 16, 22, 23, 28, 30, 37, 41, 46]);
 }
 
 #[test]

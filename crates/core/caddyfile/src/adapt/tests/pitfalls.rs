@@ -21,7 +21,7 @@ fn ip_hash_for_a_whole_site_keeps_rooms_together() {
             "{policy}"
         );
     }
-    assert_eq!(warnings(&text.replace("ip_hash", "query roomId")), "");
+    assert!(!warnings(&text.replace("ip_hash", "query roomId")).contains("room"));
 }
 
 #[test]

@@ -158,7 +158,7 @@ fn each_proxy_option_loads_alone() {
         ("header_up Host {upstream_hostport}", "request_headers.set.host = '{upstream}'"),
         (
             "transport http {\nread_timeout 0\ndial_timeout 0s\n}",
-            "body_idle_timeout = '1h'\ntunnel_idle_timeout = '7days'",
+            "response_timeout = '1h'\nbody_idle_timeout = '1h'\ntunnel_idle_timeout = '7days'",
         ),
     ] {
         assert_route(&format!("reverse_proxy a:1 {{\n{lines}\n}}"), keys);

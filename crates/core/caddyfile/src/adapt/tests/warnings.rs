@@ -7,7 +7,7 @@ use twinsite_model::spec::{Balance, UpstreamProtocol};
 
 /// Expects a warning at `line:column` that contains these words.
 #[track_caller]
-fn assert_warning(text: &str, place: &str, words: &str) {
+pub(super) fn assert_warning(text: &str, place: &str, words: &str) {
     let traps: Vec<_> = adapted(text).traps.iter().map(ToString::to_string).collect();
     let begin = format!("Caddyfile:{place}: warning: ");
     let is_reported = traps.iter().any(|trap| trap.starts_with(&begin) && trap.contains(words));
@@ -15,7 +15,7 @@ fn assert_warning(text: &str, place: &str, words: &str) {
 }
 
 #[track_caller]
-fn assert_no_warning(text: &str, words: &str) {
+pub(super) fn assert_no_warning(text: &str, words: &str) {
     let traps: Vec<_> = adapted(text).traps.iter().map(ToString::to_string).collect();
     assert!(!traps.iter().any(|trap| trap.contains(words)), "{traps:#?}");
 }

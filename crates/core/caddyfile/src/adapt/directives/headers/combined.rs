@@ -1,0 +1,132 @@
+//! The net effect of several directives on the headers of one route.
+
+use super::{HeaderChanges, HeaderOp};
+use crate::adapt::diagnostics::Diagnostics;
+use std::collections::BTreeMap;
+use twinsite_model::spec::{HeaderEdits, HeaderName, HeaderReplacement, RegexPattern, Template};
+
+/// Headers of which a response may have several. A client heeds all their values.
+const LISTS: [&str; 4] = ["content-security-policy", "link", "set-cookie", "vary"];
+/// Headers that are harmful on the proxy's own error.
+const OF_CONTENT: [&str; 4] = ["cache-control", "content-encoding", "content-type", "expires"];
+
+/// Returns response header edits in Caddy's order: immediate edits from the outside in, then deferred edits
+/// from the inside out.
+pub(crate) fn in_response_order<'c>(
+    changes: impl DoubleEndedIterator<Item = &'c HeaderChanges> + Clone,
+) -> Vec<&'c HeaderChanges> {
+    let at_once = changes.clone().filter(|changes| !changes.is_deferred);
+    at_once.chain(changes.rev().filter(|changes| changes.is_deferred)).collect()
+}
+
+/// The net effect on one header: whether the incoming value is kept, and the added values.
+#[derive(Debug, Default)]
+struct Outcome<'c> {
+    is_kept: bool,
+    values: Vec<&'c Template>,
+    replacements: Vec<(&'c RegexPattern, &'c Template)>,
+}
+
+/// Combines the edits, in order, into the header edits of a route.
+pub(crate) fn combine<'c>(
+    changes: impl IntoIterator<Item = &'c HeaderChanges>,
+    notes: &mut Diagnostics,
+) -> Option<HeaderEdits> {
+    let mut outcomes: BTreeMap<&HeaderName, Outcome<'c>> = BTreeMap::new();
+    let mut defaults = BTreeMap::new();
+    let mut last = None;
+    let untouched = || Outcome { is_kept: true, ..Outcome::default() };
+    for one in changes {
+        last = Some(&one.place);
+        for (name, what) in &one.list {
+            let outcome = outcomes.entry(name).or_insert_with(untouched);
+            match what {
+                HeaderOp::Add(value) => outcome.values.push(value),
+                HeaderOp::Set(value) => *outcome = Outcome { values: vec![value], ..Outcome::default() },
+                HeaderOp::LeftToTwinsite => *outcome = untouched(),
+                HeaderOp::Remove => {
+                    *outcome = Outcome::default();
+                    // Caddy defers a default, so only a deferred removal comes after it.
+                    if one.is_deferred {
+                        defaults.remove(name);
+                    }
+                }
+                HeaderOp::Replace(find, replacement) => outcome.replacements.push((find, replacement)),
+                HeaderOp::Default(value) => drop(defaults.insert(name.clone(), value.clone())),
+            }
+        }
+    }
+    let mut edits = HeaderEdits { default: defaults, ..HeaderEdits::default() };
+    for (name, outcome) in outcomes {
+        edits.replace.extend(outcome.replacements.into_iter().map(|(regex, replace)| HeaderReplacement {
+            name: name.clone(),
+            regex: regex.clone(),
+            replace: replace.clone(),
+        }));
+        match (outcome.is_kept, outcome.values.as_slice()) {
+            (true, []) => {}
+            (true, [value]) => {
+                edits.add.insert(name.clone(), (*value).clone());
+            }
+            (false, []) => {
+                edits.remove.insert(name.clone());
+            }
+            (false, [value]) => {
+                edits.set.insert(name.clone(), (*value).clone());
+            }
+            (false, [value, more]) => {
+                edits.set.insert(name.clone(), (*value).clone());
+                edits.add.insert(name.clone(), (*more).clone());
+            }
+            _ => {
+                let what = format!("`{name}` gets more values than a route can add");
+                let remedy = "write them as one value, with commas between them";
+                return last.and_then(|place| notes.error(place, what, remedy));
+            }
+        }
+    }
+    Some(edits)
+}
+
+/// Combines the response edits of a route with upstreams.
+///
+/// Caddy runs a `header` without `defer` first, and then adds the upstream's values. A route edits the upstream's response.
+pub(crate) fn combine_with_upstream(
+    down: &HeaderChanges,
+    changes: Vec<&HeaderChanges>,
+    notes: &mut Diagnostics,
+) -> Option<HeaderEdits> {
+    let sets_content = |(name, what): &&(HeaderName, HeaderOp)| {
+        OF_CONTENT.contains(&name.as_str()) && !matches!(what, HeaderOp::Remove | HeaderOp::Replace(..))
+    };
+    if let Some((name, _)) = down.list.iter().find(sets_content) {
+        let what = format!(
+            "twinsite sets `{name}` also on its own errors, such as a 502; Caddy's `header_down` does not"
+        );
+        notes.warn(&down.place, what, "let the upstream set this header");
+    }
+    let mut changes: Vec<_> = changes.into_iter().cloned().collect();
+    for one in changes.iter_mut().filter(|one| !one.is_deferred) {
+        for (name, what) in &mut one.list {
+            match what {
+                HeaderOp::Set(value) if LISTS.contains(&name.as_str()) => *what = HeaderOp::Add(value.clone()),
+                HeaderOp::Set(_) | HeaderOp::Replace(..) => notes.warn(
+                    &one.place,
+                    "if the upstream sends one of these headers too, twinsite changes its value; without `defer`, Caddy keeps it beside this one",
+                    "write `defer` to get the same result in both, or `+` before the name to keep both values",
+                ),
+                _ => {}
+            }
+        }
+    }
+    combine([down].into_iter().chain(&changes), notes)
+}
+
+/// Removes `X-Real-IP` with `X-Forwarded-For`. Caddy sends only the latter, so its removal hides the client.
+pub(crate) fn hide_client(edits: &mut HeaderEdits) {
+    if edits.remove.iter().any(|name| name.as_str() == "x-forwarded-for")
+        && let Ok(real_ip) = HeaderName::try_from("x-real-ip".to_owned())
+    {
+        edits.remove.insert(real_ip);
+    }
+}
