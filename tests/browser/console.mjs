@@ -189,10 +189,11 @@ const steps = {
   },
 
   async textStaysText() {
-    const upstream = http.createServer((_, response) => response.end(JSON.stringify({ status: MARKUP.replaceAll('"', "'") }))).listen(0, "127.0.0.1").unref();
+    const upstream = http.createServer().listen(0, "127.0.0.1").unref();
     await once(upstream, "listening");
     const spec = twinsite("spec", "show");
-    spec.upstream.push({ name: "talkative", site: spec.upstream[0].site, address: `127.0.0.1:${upstream.address().port}`, health: { probe: "http" } });
+    // The failed probe quotes the name of the missing file.
+    spec.upstream.push({ name: "unreadable", site: spec.upstream[0].site, address: `127.0.0.1:${upstream.address().port}`, protocol: "https", tls: { ca_file: `/${MARKUP}` } });
     assert.equal(await admin.send("/twinsite.v1.MaintenanceService/ApplySpec", admin.secret, { spec_json: JSON.stringify(spec) }), 200);
     await page.locator(".site").getByText("<img src=x").waitFor();
     await page.getByRole("button", { name: "Pause…" }).click();

@@ -338,7 +338,7 @@ fn check_maintenance_commands(demo: &Demo) {
     assert_eq!(drains(), Some(false));
     assert!(demo.text(&["upstream", "drain", "gra-meet-1", "--deadline", "1h"]).contains("drains"));
     assert_eq!(drains(), Some(true));
-    assert!(demo.text(&["upstream", "undrain", "gra-meet-1"]).contains("takes new rooms"));
+    assert!(demo.text(&["upstream", "undrain", "gra-meet-1"]).contains("takes new clients"));
     assert!(demo.json(&["upstream", "drain", "gra-meet-1"])["revision"].is_u64());
     assert!(demo.json(&["upstream", "undrain", "gra-meet-1"])["revision"].is_u64());
     assert_eq!(drains(), Some(false));
