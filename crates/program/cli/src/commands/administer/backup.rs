@@ -22,7 +22,7 @@ pub struct BackupArguments {
     /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// Cluster folder created by `twinsite init` [default: meet, or else the only one in the current directory]
+    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current directory [default: meet]
     #[arg(long, value_name = "FOLDER", default_value_os_t = crate::bootstrap::default_folder(), hide_default_value = true)]
     pub folder: PathBuf,
 }
@@ -36,7 +36,7 @@ Use this only if all hosts have lost their data. If one still has it, `twinsite 
 less. The new cluster starts in the next generation, so that Redis and the meeting instances accept it as
 newer.")]
 pub struct RestoreArguments {
-    /// Cluster folder as saved by the last `twinsite backup` [default: meet, or else the only one in the current directory]
+    /// Cluster folder as saved by the last `twinsite backup`; without `meet`, the only one in the current directory [default: meet]
     #[arg(long, value_name = "FOLDER", default_value_os_t = crate::bootstrap::default_folder(), hide_default_value = true)]
     pub folder: PathBuf,
     /// The cluster's last generation, if `twinsite recover` ran after the last backup [default: that of the backup]

@@ -128,7 +128,7 @@ pub struct InviteArguments {
     /// Node to invite, as named in `cluster.toml`
     #[arg(value_name = "NODE")]
     pub node: NodeName,
-    /// Cluster folder created by `twinsite init` [default: meet, or else the only one in the current directory]
+    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current directory [default: meet]
     #[arg(long, value_name = "FOLDER", default_value_os_t = crate::bootstrap::default_folder(), hide_default_value = true)]
     pub folder: PathBuf,
     /// Local address to listen on; the new host must be able to reach it [default port: 7109]

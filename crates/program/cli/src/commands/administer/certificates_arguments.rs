@@ -51,7 +51,7 @@ pub struct RenewArguments {
     /// Renew only the certificates of these nodes and users
     #[arg(value_name = "NAME")]
     pub names: Vec<String>,
-    /// Cluster folder created by `twinsite init` [default: meet, or else the only one in the current directory]
+    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current directory [default: meet]
     #[arg(long, value_name = "FOLDER", default_value_os_t = crate::bootstrap::default_folder(), hide_default_value = true)]
     pub folder: PathBuf,
 }
@@ -110,7 +110,7 @@ pub struct CertifyArguments {
     /// Role that sets the certificate's permissions
     #[arg(long, value_name = "viewer|operator|admin")]
     pub role: Role,
-    /// Cluster folder created by `twinsite init` [default: meet, or else the only one in the current directory]
+    /// Cluster folder created by `twinsite init`; without `meet`, the only one in the current directory [default: meet]
     #[arg(long, value_name = "FOLDER", default_value_os_t = crate::bootstrap::default_folder(), hide_default_value = true)]
     pub folder: PathBuf,
 }
