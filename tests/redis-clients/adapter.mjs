@@ -1,9 +1,10 @@
 // Two Socket.IO servers that share a room through Redis, and two rate limiters that share a counter. Each uses its own address.
 //
-//   node adapter.mjs LIBRARY HOST:PORT HOST:PORT
+//   node adapter.mjs pubsub|streams LIBRARY HOST:PORT HOST:PORT
 //
 // The first server broadcasts all the time, and a client of the second listens. `report` returns the counts since the last report.
 import { createAdapter } from "@socket.io/redis-adapter";
+import { createAdapter as createStreamsAdapter } from "@socket.io/redis-streams-adapter";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -12,14 +13,16 @@ import { Server } from "socket.io";
 import { io } from "socket.io-client";
 import { connect, serve } from "./common.mjs";
 
-const [library, ...addresses] = process.argv.slice(2);
+const [kind, library, ...addresses] = process.argv.slice(2);
+const key = `${kind}-${library}`;
 const hosts = [];
 for (const address of addresses) {
   const [publisher, subscriber] = [await connect(library, address), await connect(library, address)];
   const http = createServer().listen(0, "127.0.0.1");
   await once(http, "listening");
-  const server = new Server(http, { adapter: createAdapter(publisher, subscriber, { key: library }) });
-  const options = { keyPrefix: library, points: 1e9, duration: 3600, useRedisPackage: library.startsWith("redis") };
+  const adapter = kind === "streams" ? createStreamsAdapter(publisher, { streamName: key, channelPrefix: key }) : createAdapter(publisher, subscriber, { key });
+  const server = new Server(http, { adapter });
+  const options = { keyPrefix: key, points: 1e9, duration: 3600, useRedisPackage: library.startsWith("redis") };
   hosts.push({ server, port: http.address().port, limiter: new RateLimiterRedis({ storeClient: publisher, ...options }) });
 }
 

@@ -187,19 +187,25 @@ async fn every_client_that_works_at_redis_works_at_the_endpoint() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_socketio_adapter_and_a_rate_limiter_outlive_a_change_of_primary() {
+async fn socketio_adapters_a_rate_limiter_and_a_job_queue_outlive_a_change_of_primary() {
     let Some(folder) = installed() else { return };
     let mut cluster = cluster().await;
     let endpoints = ["gra-2", "sbg-2"].map(|node| cluster.endpoint(node).to_string());
-    let start = |library| {
+    let start = |words: &str| {
         Program::start(
-            library,
-            Command::new("node").current_dir(&folder).args(["adapter.mjs", library]).args(&endpoints),
+            words,
+            Command::new("node").current_dir(&folder).args(words.split(' ')).args(&endpoints),
         )
     };
-    let mut programs = ["redis-4", "redis-6", "ioredis-6"].map(start);
+    let adapters = ["pubsub redis-4", "pubsub redis-6", "pubsub ioredis-6", "streams redis-6"];
+    let mut programs = adapters.map(|words| start(&format!("adapter.mjs {words}")));
+    let mut jobs = [start("jobs.mjs")];
     for change in ["none", "planned", "crash"] {
         ask(&mut programs, "start");
+        // A crash may lose the newest jobs.
+        if change != "crash" {
+            ask(&mut jobs, "start");
+        }
         match change {
             "planned" => switch_primary(&cluster),
             "crash" => {
@@ -214,6 +220,7 @@ async fn the_socketio_adapter_and_a_rate_limiter_outlive_a_change_of_primary() {
             }
             _ => {}
         }
+        assert!(ask(&mut jobs, "report")[0].as_u64() >= Some(2), "{change}");
         for (report, program) in ask(&mut programs, "report").iter().zip(&programs) {
             println!("{}, {change}: {report}", program.name);
             let [consumed, failed, counted] =

@@ -191,7 +191,8 @@ pub(crate) fn judge_response(settings: &ProbeSettings, answer: &ProbeResponse) -
     if !settings.accepts(answer.status.as_u16()) {
         return Err(format!("answers {} at {}", answer.status, settings.path()));
     }
-    let json: Option<serde_json::Value> = serde_json::from_slice(&answer.body).ok();
+    let text = answer.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&answer.body);
+    let json: Option<serde_json::Value> = serde_json::from_slice(text).ok();
     match json.as_ref().and_then(|json| json.get("status")) {
         Some(status) if answer.status.is_success() && is_failure(status) => {
             Err(format!("reports the status {}", twinsite_diagnostics::one_line(&status.to_string())))
@@ -202,7 +203,7 @@ pub(crate) fn judge_response(settings: &ProbeSettings, answer: &ProbeResponse) -
 
 /// An unknown value is no failure, because the status code has reported success.
 fn is_failure(status: &serde_json::Value) -> bool {
-    const BAD: [&str; 17] = [
+    const BAD: [&str; 18] = [
         "down",
         "fail",
         "failed",
@@ -219,14 +220,17 @@ fn is_failure(status: &serde_json::Value) -> bool {
         "nok",
         "false",
         "notok",
+        "notserving",
         "outofservice",
     ];
+    let is_server_error = |code: u64| (500..600).contains(&code);
     match status {
         serde_json::Value::String(word) => {
             BAD.contains(&&*word.to_ascii_lowercase().replace([' ', '_', '-'], ""))
+                || word.parse().is_ok_and(is_server_error)
         }
         serde_json::Value::Bool(is_good) => !is_good,
-        serde_json::Value::Number(number) => number.as_u64().is_some_and(|code| (500..600).contains(&code)),
+        serde_json::Value::Number(number) => number.as_u64().is_some_and(is_server_error),
         _ => false,
     }
 }
@@ -246,7 +250,10 @@ mod tests {
     #[test]
     fn only_a_known_bad_value_is_a_failure() {
         let is_bad = |text| is_failure(&serde_json::from_str(text).unwrap());
-        assert_eq!([r#""DOWN""#, r#""OUT_OF_SERVICE""#, "false", "503"].map(is_bad), [true; 4]);
+        assert_eq!(
+            [r#""DOWN""#, r#""OUT_OF_SERVICE""#, r#""NOT_SERVING""#, "false", "503", r#""503""#].map(is_bad),
+            [true; 6]
+        );
         assert_eq!([r#""ready""#, r#""yellow""#, "0", "null", r#"{"db":"ok"}"#].map(is_bad), [false; 5]);
     }
 

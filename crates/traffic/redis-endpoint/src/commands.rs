@@ -88,8 +88,10 @@ pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
             CommandClass::Once
         }
         b"SETEX" | b"PSETEX" | b"MSET" | b"DEL" | b"UNLINK" | b"TOUCH" | b"PERSIST" | b"EXPIRE"
-        | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" | b"HSET" | b"HMSET" | b"HDEL" | b"SADD" | b"SREM"
-        | b"ZREM" | b"ZREMRANGEBYSCORE" | b"SETBIT" | b"SETRANGE" => CommandClass::Repeatable,
+        | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" | b"HSET" | b"HMSET" | b"HDEL" | b"ZREMRANGEBYSCORE"
+        | b"SETRANGE" => CommandClass::Repeatable,
+        // Programs claim work by the replies of these.
+        b"SADD" | b"SREM" | b"ZREM" | b"SETBIT" => CommandClass::Once,
         b"EVAL" | b"EVAL_RO" => CommandClass::DefinesScript { at: 1, once: true },
         b"EVALSHA" | b"EVALSHA_RO" => CommandClass::CallsScript,
         b"SCRIPT" if is_next(&arguments, "LOAD") => CommandClass::DefinesScript { at: 2, once: false },
@@ -155,7 +157,9 @@ fn classify_stream_read(arguments: CommandArguments<'_>, once: bool) -> CommandC
     let mut options = arguments;
     while let Some(option) = options.next().filter(|option| !option.eq_ignore_ascii_case(b"STREAMS")) {
         if option.eq_ignore_ascii_case(b"BLOCK") {
-            return CommandClass::Blocking { time: blocking_time(options.next(), 0.001), once };
+            let time = blocking_time(options.next(), 0.001);
+            // A repeated `$` would mean a later end of the stream, and skip the entries in between.
+            return CommandClass::Blocking { time, once: once || options.any(|word| word == b"$") };
         }
         if option.eq_ignore_ascii_case(b"GROUP") {
             options.nth(1);
@@ -227,6 +231,8 @@ mod tests {
         assert_eq!(of("XREAD COUNT 9 block 250 STREAMS a 0"), blocking(250, false));
         assert_eq!(of("BRPOP a 0"), CommandClass::Blocking { time: Duration::MAX, once: true });
         assert_eq!(of("XREADGROUP GROUP streams block BLOCK 500 STREAMS a >"), blocking(500, true));
+        assert_eq!(of("XREAD BLOCK 250 STREAMS a b 0 $"), blocking(250, true));
+        assert_eq!(of("SADD claimed job"), CommandClass::Once);
         assert_eq!(of("XREAD STREAMS block 0"), CommandClass::Repeatable);
     }
 

@@ -191,11 +191,8 @@ impl RouteBuilder<'_> {
         spec.eject_latency = rule.eject_latency;
         // Caddy carries every upgrade.
         spec.upgrades = vec!["*".to_owned()];
-        let changes = way.request.iter().map(AsRef::as_ref).chain([&rule.up]);
-        spec.request_headers = headers::combine(changes, notes)?;
-        if !way.request.iter().map(AsRef::as_ref).chain([&rule.up]).any(|one| one.changes("x-real-ip")) {
-            headers::hide_client(&mut spec.request_headers);
-        }
+        spec.request_headers =
+            headers::combine_for_upstream(way.request.iter().map(AsRef::as_ref), &rule.up, notes)?;
         if rule.has_tls && !rule.up.changes("host") {
             let what = "an upstream with TLS gets the client's `Host`; since version 2.11, Caddy sends the upstream's address";
             notes.warn(

@@ -15,6 +15,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 // Offsets in `struct tcp_info` (`include/uapi/linux/tcp.h`). The structure only grows at its end.
+const UNANSWERED_PROBES_AT: usize = 3;
 const LAST_ACK_RECV_AT: usize = 56;
 const BYTES_ACKED_AT: usize = 120;
 /// Time after which the kernel first repeats a SYN-ACK (`TCP_TIMEOUT_INIT`).
@@ -50,9 +51,15 @@ pub fn sending_connections(address: IpAddr) -> io::Result<Vec<OpenConnection>> {
 }
 
 /// Returns the time since the peer of an established connection last acknowledged a packet. It blocks too.
+///
+/// A peer with a full window is probed less and less often. It counts as acknowledging until it misses a probe.
 pub fn last_ack_age(local: SocketAddr, peer: SocketAddr) -> io::Result<Option<Duration>> {
-    let read =
-        |response: &InetResponse| Some(connection(response).filter(|it| it.peer == peer)?.last_ack_age);
+    let read = |response: &InetResponse| {
+        let age = connection(response).filter(|it| it.peer == peer)?.last_ack_age;
+        let is_window_full = matches!(response.header.timer, Some(Timer::Probe(_)));
+        let has_answered = tcp_info(response)?.get(UNANSWERED_PROBES_AT) == Some(&0);
+        Some(if is_window_full && has_answered { Duration::ZERO } else { age })
+    };
     Ok(list_at_port(&BTreeSet::from([local.ip()]), local.port(), StateFlags::ESTABLISHED, read)?.pop())
 }
 
@@ -139,10 +146,13 @@ fn abort(
     Ok(count)
 }
 
+fn tcp_info(response: &InetResponse) -> Option<&[u8]> {
+    response.nlas.iter().find_map(|it| if let Nla::TcpInfo(info) = it { Some(&info[..]) } else { None })
+}
+
 fn connection(response: &InetResponse) -> Option<OpenConnection> {
     let ends = &response.header.socket_id;
-    let info =
-        response.nlas.iter().find_map(|it| if let Nla::TcpInfo(info) = it { Some(info) } else { None })?;
+    let info = tcp_info(response)?;
     let age = u32::from_ne_bytes(*info.get(LAST_ACK_RECV_AT..)?.first_chunk()?);
     Some(OpenConnection {
         local: SocketAddr::new(ends.source_address, ends.source_port),
@@ -152,4 +162,33 @@ fn connection(response: &InetResponse) -> Option<OpenConnection> {
         last_ack_age: Duration::from_millis(age.into()),
         is_bound: ends.interface_id != 0,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::Write;
+    use std::net::{TcpListener, TcpStream};
+    use std::time::Instant;
+
+    #[test]
+    fn a_peer_with_a_full_window_still_acknowledges() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        stream.set_nonblocking(true).unwrap();
+        let (local, peer) = (stream.local_addr().unwrap(), stream.peer_addr().unwrap());
+        let deadline = Instant::now() + Duration::from_secs(30);
+        let is_long_silent = |it: &OpenConnection| it.local == local && it.last_ack_age.as_millis() > 450;
+        loop {
+            while stream.write(&[0; 4096]).is_ok() {}
+            let is_silent =
+                open_connections(&BTreeSet::from([local.ip()])).unwrap().iter().any(is_long_silent);
+            // The peer's kernel answers at most two probes a second, so it ignores an early one.
+            if is_silent && last_ack_age(local, peer).unwrap() == Some(Duration::ZERO) {
+                break;
+            }
+            assert!(Instant::now() < deadline, "the peer counts as silent between two probes");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
 }

@@ -2,7 +2,7 @@
 
 mod combined;
 
-pub(crate) use combined::{combine, combine_with_upstream, hide_client, in_response_order};
+pub(crate) use combined::{combine, combine_for_upstream, combine_with_upstream, in_response_order};
 
 use super::rewrite;
 use crate::adapt::diagnostics::{Diagnostics, shown};
@@ -172,6 +172,10 @@ impl HeaderChanges {
             return None;
         }
         let name = header_name(name, field, notes)?;
+        if sign == "-" && of == HeaderSide::Request && name.as_str() == "host" {
+            // Caddy sends the upstream's address for a missing host.
+            return Some((name, HeaderOp::Set("{upstream}".parse().ok()?)));
+        }
         if sign == "-" {
             self.is_deferred |= of == HeaderSide::Answer;
             return match values {
@@ -232,7 +236,7 @@ impl HeaderChanges {
 }
 
 fn header_name(name: &str, field: &Word, notes: &mut Diagnostics) -> Option<HeaderName> {
-    if name.contains('*') && name != "*" {
+    if name.contains('*') {
         let what = format!("`{}` matches several headers", shown(&field.text));
         return notes.error(&field.place, what, "name each header");
     }

@@ -71,7 +71,7 @@ pub(crate) fn respond(
         match one.name.text.as_str() {
             "body" => body = Some(line::one(one, "body TEXT", notes)?),
             "close" => {
-                notes.warn(&one.name.place, "`close` was omitted, so the connection stays open", "remove it")
+                notes.warn(&one.name.place, "`close` was omitted, so the connection stays open", "remove it");
             }
             _ => return line::unknown("option", &one.name, "remove it; only `body` is supported", notes),
         }

@@ -1,7 +1,7 @@
 //! Lines that resemble a key of twinsite, and mean something else in Caddy 2.11.
 
 use super::warnings::{assert_no_warning, assert_warning};
-use super::{adapted, routes, site};
+use super::{adapted, assert_error, routes, site};
 
 fn proxy(lines: &str) -> String {
     site(&format!("reverse_proxy a:1 {{\n{lines}\n}}"))
@@ -70,6 +70,19 @@ fn a_request_header_that_only_resembles_ours_is_kept() {
     assert_eq!(
         edits(&proxy("header_up -X-Forwarded-For\nheader_up X-Real-IP {client_ip}")),
         ">-x-forwarded-for"
+    );
+}
+
+#[test]
+fn no_request_header_passes_that_caddy_removes() {
+    let copy = "request_header -X-User\nreverse_proxy a:1 {\nheader_up Remote-User {header.X-User}\n}";
+    assert_error(&site(copy), "3:1", "although line 2 changes that header");
+    assert_error(&proxy("header_up -*"), "3:11", "several headers");
+    assert_eq!(edits(&proxy("header_up -Host")), ">host={upstream}");
+    assert_warning(
+        &site("request_header X-Forwarded-Proto https\nreverse_proxy a:1"),
+        "2:1",
+        "overwrites it",
     );
 }
 

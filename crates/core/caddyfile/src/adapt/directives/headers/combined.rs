@@ -3,7 +3,7 @@
 use super::{HeaderChanges, HeaderOp};
 use crate::adapt::diagnostics::Diagnostics;
 use std::collections::BTreeMap;
-use twinsite_model::spec::{HeaderEdits, HeaderName, HeaderReplacement, RegexPattern, Template};
+use twinsite_model::spec::{HeaderEdits, HeaderName, HeaderReplacement, RegexPattern, Template, Variable};
 
 /// Headers of which a response may have several. A client heeds all their values.
 const LISTS: [&str; 4] = ["content-security-policy", "link", "set-cookie", "vary"];
@@ -122,11 +122,50 @@ pub(crate) fn combine_with_upstream(
     combine([down].into_iter().chain(&changes), notes)
 }
 
-/// Removes `X-Real-IP` with `X-Forwarded-For`. Caddy sends only the latter, so its removal hides the client.
-pub(crate) fn hide_client(edits: &mut HeaderEdits) {
-    if edits.remove.iter().any(|name| name.as_str() == "x-forwarded-for")
-        && let Ok(real_ip) = HeaderName::try_from("x-real-ip".to_owned())
-    {
-        edits.remove.insert(real_ip);
+/// Combines the request edits of a route with upstreams. `earlier` are those of `request_header`.
+pub(crate) fn combine_for_upstream<'c>(
+    earlier: impl Iterator<Item = &'c HeaderChanges>,
+    up: &'c HeaderChanges,
+    notes: &mut Diagnostics,
+) -> Option<HeaderEdits> {
+    let changes: Vec<_> = earlier.chain([up]).collect();
+    for (index, one) in changes.iter().enumerate() {
+        check_placeholders(one, &changes[..index], notes);
+        let is_forwarding =
+            |name: &&&str| index + 1 < changes.len() && one.changes(name) && !up.changes(name);
+        if let Some(name) =
+            ["x-forwarded-for", "x-forwarded-host", "x-forwarded-proto"].iter().find(is_forwarding)
+        {
+            let what = format!(
+                "twinsite sends this `{name}` to the upstream; Caddy's `reverse_proxy` overwrites it"
+            );
+            notes.warn(&one.place, what, "write it as `header_up`, or remove it");
+        }
+    }
+    let mut edits = combine(changes.iter().copied(), notes)?;
+    // Caddy sends no `X-Real-IP`, so the removal of `X-Forwarded-For` hides the client.
+    let hides_client = edits.remove.iter().any(|name| name.as_str() == "x-forwarded-for");
+    if hides_client && !changes.iter().any(|one| one.changes("x-real-ip")) {
+        edits.remove.extend(HeaderName::try_from("x-real-ip".to_owned()));
+    }
+    Some(edits)
+}
+
+/// A route's placeholders show the client's headers. A client could thus forge a value that an earlier line replaces.
+fn check_placeholders(one: &HeaderChanges, earlier: &[&HeaderChanges], notes: &mut Diagnostics) {
+    let values = one.list.iter().filter_map(|(_, what)| match what {
+        HeaderOp::Add(value) | HeaderOp::Set(value) | HeaderOp::Replace(_, value) => Some(value),
+        _ => None,
+    });
+    for variable in values.flat_map(Template::variables) {
+        if let Variable::Header(name) = variable
+            && let Some(edit) = earlier.iter().find(|edit| edit.changes(name))
+        {
+            let what = format!(
+                "`{{header.{name}}}` would show the client's value, although line {} changes that header",
+                edit.place.line
+            );
+            notes.error::<()>(&one.place, what, "write the value itself in place of the placeholder");
+        }
     }
 }
