@@ -164,6 +164,13 @@ groups:
         annotations:
           summary: "Media does not reach meeting instances through a floating IP"
           runbook: "docs/alarms.md#twinsitemedialost"
+      - alert: TwinsiteEntranceClosed
+        expr: max by (job) (twinsite_alarm{alarm="entrance-closed"}) >= 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A second entrance refuses its clients"
+          runbook: "docs/alarms.md#twinsiteentranceclosed"
       - alert: TwinsiteRedisAlone
         expr: max by (job) (twinsite_alarm{alarm="redis-alone"}) >= 1
         for: 1m

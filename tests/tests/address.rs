@@ -1,6 +1,7 @@
 //! Floating IPs on a shared network and at providers.
 
 mod connections;
+mod entrances;
 pub(crate) mod exec_provider;
 mod hosts;
 mod kept;

@@ -109,6 +109,38 @@ fn node_reads_the_configuration_of_a_meeting_server() {
     assert!(output.code == 1 && output.err.contains("set COOKIE_SECRET"), "{output:?}");
 }
 
+#[test]
+fn the_short_heartbeat_reaches_both_versions_of_socket_io() {
+    let Some(scripts) = twinsite_tests::installed_scripts("socketio") else { return };
+    let handshake = "require(process.argv[1]);
+        const server = require('http').createServer().listen(0, '127.0.0.1', async () => {
+            const url = `http://127.0.0.1:${server.address().port}/socket.io/?transport=polling&EIO=${process.argv[2]}`;
+            process.stdout.write(await (await fetch(url)).text());
+            process.exit(0);
+        });
+        require('socket.io')(server, { cookie: false });";
+    for (package, protocol) in [("socket.io-2", "3"), ("socket.io", "4")] {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name);
+        std::fs::create_dir(path("node_modules")).unwrap();
+        std::os::unix::fs::symlink(
+            scripts.join("node_modules").join(package),
+            path("node_modules/socket.io"),
+        )
+        .unwrap();
+        std::fs::write(path("config.js"), rendered("config-js", "gra-meet-1")).unwrap();
+        std::fs::write(
+            path("config.own.js"),
+            "module.exports = { shortHeartbeat: true, cookieSecret: 'a' };",
+        )
+        .unwrap();
+        let mut node = Command::new("node");
+        node.current_dir(folder.path()).args(["-e", handshake]).arg(path("config.js")).arg(protocol);
+        let opened = feed(&mut node, "");
+        assert!(opened.contains(r#""pingInterval":2000,"pingTimeout":8000"#), "{package}: {opened}");
+    }
+}
+
 /// The examples in the rendered page can be copied as commands.
 #[test]
 fn a_man_page_shows_its_examples_as_they_are_typed() {

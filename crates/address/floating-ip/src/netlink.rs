@@ -425,7 +425,9 @@ fn if_missing(
 
 /// Checks that an interface of this host has the address. The error gives the remedy.
 pub(crate) fn check_assigned(ip: IpAddr) -> Result<(), AddressProviderError> {
-    match AddressHandle::open(ip, "lo").and_then(|mut address| address.is_assigned()) {
+    // The kernel lists one address of the loopback range, and has them all.
+    match AddressHandle::open(ip, "lo").and_then(|mut address| Ok(ip.is_loopback() || address.is_assigned()?))
+    {
         Ok(true) => Ok(()),
         Ok(false) => Err(AddressProviderError::Absent(ip)),
         Err(error) => {

@@ -61,7 +61,7 @@ pub enum AddressProviderError {
     },
     /// A routed address is on no interface of this host.
     #[error(
-        "{0} is on no interface of this host, so traffic that its provider routes here would be lost: add it to the network configuration (temporarily: `ip address add {0} dev lo`), or set `interface = \"lo\"` in its [[floating_ip]]"
+        "{0} is on no interface of this host, so its traffic would be lost: add it to the network configuration (temporarily: `ip address add {0} dev lo`), or set `interface = \"lo\"` in its [[floating_ip]]"
     )]
     Absent(IpAddr),
     /// A listener remains after the release.

@@ -292,6 +292,26 @@ pub struct FloatingIpState {
     /// Only GetState sets it, from format 17 on.
     #[prost(message, optional, tag = "7")]
     pub availability: ::core::option::Option<Availability>,
+    /// The floating IP to which it is a second entrance; empty if there is none.
+    #[prost(string, tag = "8")]
+    pub joins: ::prost::alloc::string::String,
+    /// Whether it is a host's own address, which never moves.
+    #[prost(bool, tag = "9")]
+    pub fixed: bool,
+    /// Set while this second entrance refuses its clients.
+    #[prost(message, optional, tag = "10")]
+    pub closure: ::core::option::Option<Closure>,
+}
+/// The time in which a second entrance refuses its clients, so that they take the first.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Closure {
+    #[prost(uint64, tag = "1")]
+    pub since_ms: u64,
+    #[prost(string, tag = "2")]
+    pub why: ::prost::alloc::string::String,
+    /// Whether an operator ordered it.
+    #[prost(bool, tag = "3")]
+    pub manual: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Owner {
@@ -817,7 +837,7 @@ pub struct Event {
     pub text: ::prost::alloc::string::String,
     #[prost(
         oneof = "event::Event",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 60, 61, 62, 63, 64, 65, 66, 67"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 60, 61, 62, 63, 64, 65, 66, 67, 68"
     )]
     pub event: ::core::option::Option<event::Event>,
 }
@@ -910,7 +930,19 @@ pub mod event {
         /// A trial of a specification began or ended.
         #[prost(message, tag = "67")]
         Trial(super::Trial),
+        /// A second entrance closed or opened.
+        #[prost(message, tag = "68")]
+        EntranceChanged(super::EntranceChanged),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EntranceChanged {
+    #[prost(string, tag = "1")]
+    pub floating_ip: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub open: bool,
+    #[prost(string, tag = "3")]
+    pub why: ::prost::alloc::string::String,
 }
 /// The cluster has a new server certificate.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4590,6 +4622,22 @@ pub struct ResetBreakerResponse {
     pub revision: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetEntranceRequest {
+    #[prost(message, optional, tag = "1")]
+    pub mutation: ::core::option::Option<Mutation>,
+    #[prost(string, tag = "2")]
+    pub floating_ip: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub open: bool,
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetEntranceResponse {
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SwitchRedisRequest {
     #[prost(message, optional, tag = "1")]
     pub mutation: ::core::option::Option<Mutation>,
@@ -4892,6 +4940,33 @@ pub mod maintenance_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Closes or opens a second entrance. A closed one opens by itself when the first is not served.
+        pub async fn set_entrance(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetEntranceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetEntranceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/twinsite.v1.MaintenanceService/SetEntrance",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("twinsite.v1.MaintenanceService", "SetEntrance"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Promotes another server of the managed Redis to primary. No data is lost if both servers are healthy.
         pub async fn switch_redis(
             &mut self,
@@ -5034,6 +5109,14 @@ pub mod maintenance_service_server {
             request: tonic::Request<super::ResetBreakerRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ResetBreakerResponse>,
+            tonic::Status,
+        >;
+        /// Closes or opens a second entrance. A closed one opens by itself when the first is not served.
+        async fn set_entrance(
+            &self,
+            request: tonic::Request<super::SetEntranceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetEntranceResponse>,
             tonic::Status,
         >;
         /// Promotes another server of the managed Redis to primary. No data is lost if both servers are healthy.
@@ -5311,6 +5394,52 @@ pub mod maintenance_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ResetBreakerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/twinsite.v1.MaintenanceService/SetEntrance" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetEntranceSvc<T: MaintenanceService>(pub Arc<T>);
+                    impl<
+                        T: MaintenanceService,
+                    > tonic::server::UnaryService<super::SetEntranceRequest>
+                    for SetEntranceSvc<T> {
+                        type Response = super::SetEntranceResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetEntranceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MaintenanceService>::set_entrance(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetEntranceSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -101,6 +101,8 @@ pub fn describe_event_with(name: &dyn Fn(NodeId) -> String, event: &Event) -> St
     match event {
         Event::SpecApplied { by } if by.is_empty() => "a new specification was applied".to_owned(),
         Event::SpecApplied { by } => format!("a new specification was applied by {by}"),
+        Event::EntranceChanged { ip, is_open: true, why } => format!("{ip}: opens again: {}", one_line(why)),
+        Event::EntranceChanged { ip, why, .. } => format!("{ip}: CLOSES: {}", one_line(why)),
         Event::TrialChanged(trial) => describe_trial(trial),
         Event::OutageRecorded(Outage { ip, began, ended: None, cause, .. }) => {
             format!("{ip}: DOWN since {began}: {}", one_line(cause))

@@ -148,6 +148,13 @@ impl<'a> ClusterView<'a> {
         candidates.any(|it| Some(it.node) != owner && it.rank.is_some() && it.grade != "dead")
     }
 
+    /// Returns the site at which a second entrance and its first both are. The loss of that site takes both.
+    pub fn shared_site<'i>(&self, ip: &'i v1::FloatingIpState) -> Option<&'i str> {
+        let first = self.state.floating_ips.iter().find(|first| first.name == ip.joins)?;
+        let site = &ip.owner.as_ref()?.site;
+        (first.owner.as_ref()?.site == *site).then_some(site)
+    }
+
     /// Returns the recorded outage of an address that still lasts.
     pub fn running_outage(&self, ip: &str) -> Option<&'a v1::Outage> {
         self.state.outages.iter().find(|outage| outage.floating_ip == ip && outage.ended_ms == 0)

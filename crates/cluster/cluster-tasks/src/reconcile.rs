@@ -1,6 +1,7 @@
 //! Reconciles the running node with the agreed state and the observed routes. Each pass derives what must hold, so a
 //! timeout, a snapshot or a restart loses nothing. A change only makes the next pass run sooner.
 
+mod closures;
 mod drains;
 mod lost_owner;
 
@@ -8,7 +9,7 @@ pub use lost_owner::StaleConnections;
 
 use crate::address::arrivals::{Arrival, Arrivals};
 use crate::address::floating_ip_driver::FloatingIpDeps;
-use crate::address::floating_ip_supervisor::{FloatingIpSupervisor, is_candidate};
+use crate::address::floating_ip_supervisor::FloatingIpSupervisor;
 use crate::clients::ClientTraffic;
 use crate::context::NodeContext;
 use crate::observe::outside::ExternalProber;
@@ -18,12 +19,13 @@ use crate::runtime::NodeRuntime;
 use crate::supervise::record_success;
 use crate::timing::timing;
 use drains::Drains;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::{StateChange, SubscriptionEnd};
-use twinsite_controller::election_order;
 use twinsite_controller::report::report_interval;
+use twinsite_controller::{LeaseStopReason, election_order};
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::state::shared_map::changed_keys;
 use twinsite_model::{BootTime, ClusterSpec, Event, FloatingIpName, State, Token, Verdict};
@@ -71,6 +73,8 @@ pub struct StateReconciler<M: NodeRuntime, P: PeerRpc, S: NodeHooks> {
     applied: Arc<State>,
     arrivals: Arrivals,
     drains: Drains,
+    /// The second entrances that refuse clients.
+    closed: BTreeSet<FloatingIpName>,
     started_at: BootTime,
 }
 
@@ -95,6 +99,7 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             applied,
             arrivals,
             drains,
+            closed: BTreeSet::new(),
             started_at,
         }
     }
@@ -112,9 +117,9 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
-                () = M::sleep(until_check), if !self.arrivals.are_completed() => {
+                () = M::sleep(until_check), if !self.arrivals.are_completed() || closures::has_closure(&self.applied) => {
                     checked_at = M::boot_now();
-                    self.check_arrivals();
+                    self.check_observations();
                 }
                 change = changes.next() => {
                     let waiting = std::iter::from_fn(|| changes.next_waiting()).take(BATCH_MAX);
@@ -161,12 +166,29 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         Ok(())
     }
 
-    /// Runs a pass if a route has changed, or if the end of a move can now be completed.
-    fn check_arrivals(&mut self) {
+    /// Runs a pass if a route or a closure has changed, or if the end of a move can now be completed.
+    fn check_observations(&mut self) {
         let state = Arc::clone(&self.applied);
-        let has_changed = self.observe_arrivals(&state);
+        let has_changed = self.observe_arrivals(&state) || self.closed_entrances(&state) != self.closed;
         if self.complete_arrivals(&state) || has_changed {
             self.reconcile(&state);
+        } else {
+            // A client may have returned before the listeners were closed.
+            self.disconnect_closed();
+        }
+    }
+
+    fn closed_entrances(&self, state: &State) -> BTreeSet<FloatingIpName> {
+        let age = self.context.quorum.age::<M>().unwrap_or_else(|| M::boot_now().since(self.started_at));
+        closures::closed_entrances(state, age)
+    }
+
+    fn disconnect_closed(&self) {
+        let Some(traffic) = self.traffic.as_ref().filter(|_| !self.closed.is_empty()) else { return };
+        for ip in traffic.connections.served().into_iter().filter(|ip| self.closed.contains(ip)) {
+            let connections = Arc::clone(&traffic.connections);
+            let closing = async move { connections.close(&ip, LeaseStopReason::Planned, GOODBYE).await };
+            drop(M::spawn(self.context.supervisor.step("the closure of an entrance", closing)));
         }
     }
 
@@ -179,7 +201,9 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         if let Some(spec) = new_spec {
             self.hooks.configure(spec);
         }
-        self.reconcile_drivers(state, is_new);
+        let closed = self.closed_entrances(state);
+        let has_new_closures = std::mem::replace(&mut self.closed, closed) != self.closed;
+        self.reconcile_drivers(state, is_new, has_new_closures);
         self.context.raft.set_election_order(&election_order(state));
         self.hooks.follow(&before, state, &self.arrivals);
         self.follow_upstreams(&before, state);
@@ -192,14 +216,15 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
             }
             self.drains.reconcile(state, &self.context, traffic);
         }
-        if let Some(spec) = new_spec {
-            self.ip_supervisor.reconcile_ports(spec);
+        if let Some(spec) = state.spec.as_ref().filter(|_| is_new || has_new_closures) {
+            self.ip_supervisor.reconcile_ports(spec, &self.closed);
+            self.disconnect_closed();
         }
         self.context.announce_again.notify_one();
     }
 
     /// Keeps a driver for each address that this node may own, and probes the others.
-    fn reconcile_drivers(&mut self, state: &State, is_new_spec: bool) {
+    fn reconcile_drivers(&mut self, state: &State, is_new_spec: bool, has_new_closures: bool) {
         let Some(spec) = &state.spec else { return };
         let (context, arrivals) = (&self.context, &self.arrivals);
         let is_leaving = |ip: &FloatingIpName| {
@@ -211,9 +236,11 @@ impl<M: NodeRuntime, P: PeerRpc, S: NodeHooks> StateReconciler<M, P, S> {
         if is_new_spec {
             self.ip_supervisor.reconcile(spec, context, |ip| self.hooks.driver_deps(ip));
         }
-        if is_new_spec || has_withdrawn {
+        if is_new_spec || has_withdrawn || has_new_closures {
             self.outside.configure::<M>(spec, |ip| {
-                is_candidate(spec, ip, context.me) || context.ip_driver.of(&ip.name).is_some()
+                spec.is_candidate(ip, context.me)
+                    || context.ip_driver.of(&ip.name).is_some()
+                    || self.closed.contains(&ip.name)
             });
         }
     }

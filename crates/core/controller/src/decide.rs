@@ -56,6 +56,7 @@ impl Controller {
                 round.withdrawals();
                 round.redis();
                 round.verdicts();
+                round.entrances();
                 round.maintenance();
                 round.alarms();
                 round.trial();
@@ -140,7 +141,7 @@ impl EvaluationPass<'_> {
 
     /// Reconciles the provider's routing of an address.
     fn routing(&mut self, ip: &FloatingIpSpec) {
-        if !ip.provider.is_routed() {
+        if !ip.provider.needs_calls() {
             return;
         }
         let subject = Subject::Routing(ip.name.clone());
@@ -239,7 +240,8 @@ impl EvaluationPass<'_> {
     /// Proposes the verdicts that differ from the committed ones. A new leader first waits for all reports.
     fn verdicts(&mut self) {
         let Some(view) = self.view() else { return };
-        let receivers = view.spec.floating_ips.iter().filter_map(|ip| provider_calls::receiver(&view, ip));
+        let open = view.spec.floating_ips.iter().filter(|ip| view.state.closure(&ip.name).is_none());
+        let receivers = open.filter_map(|ip| provider_calls::receiver(&view, ip));
         let observers = view.voting_observers(receivers);
         let serving = self.spec.nodes.iter().filter(|node| node.kind.serves()).count();
         if !view.settled() && observers.all.len() < serving {
@@ -367,6 +369,21 @@ impl EvaluationPass<'_> {
         self.wake_at(Some(next));
         if let Some(command) = command {
             self.propose(&Subject::Outages, vec![command]);
+        }
+    }
+
+    /// Closes and opens second entrances.
+    fn entrances(&mut self) {
+        let has_any = self.spec.floating_ips.iter().any(|ip| ip.joins.is_some());
+        let Some(view) = self.view().filter(|_| has_any) else { return };
+        let mut judge = view.leader_term.entrances.clone();
+        let commands = judge.judge(&view);
+        self.wake_at(Some(judge.next_judgement));
+        if let Some(leader_term) = &mut self.controller.leader_term {
+            leader_term.entrances = judge;
+        }
+        if !commands.is_empty() {
+            self.propose(&Subject::Entrances, commands);
         }
     }
 

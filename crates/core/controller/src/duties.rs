@@ -1,6 +1,7 @@
 //! The leader's duties besides moves.
 
 pub(crate) mod drills;
+pub(crate) mod entrances;
 pub(crate) mod format;
 pub(crate) mod leadership;
 pub(crate) mod outages;

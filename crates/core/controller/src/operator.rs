@@ -120,6 +120,11 @@ pub enum OperatorRefusal {
     /// No such site, or it may not own the address.
     #[error("site `{0}` may not own this address")]
     UnknownSite(SiteName),
+    /// The address is a host's own.
+    #[error(
+        "`{0}` is a host's own address, and never moves; `twinsite switchover --to SITE --empty` closes it"
+    )]
+    Fixed(FloatingIpName),
     /// The address is being moved already.
     #[error("operation {0} is moving this address already; follow it, or abort it")]
     OperationRunning(OperationId),
@@ -222,6 +227,7 @@ impl OperatorRefusal {
             Self::UnknownFloatingIp(_)
             | Self::UnknownNode(_)
             | Self::UnknownSite(_)
+            | Self::Fixed(_)
             | Self::NoOperation(_)
             | Self::AlreadyOwner(_)
             | Self::NotRecovered

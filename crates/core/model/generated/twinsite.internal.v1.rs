@@ -23,7 +23,7 @@ pub struct LogProposal {
     /// The command. Required.
     #[prost(
         oneof = "log_proposal::Command",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62, 63, 64, 65, 66"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62, 63, 64, 65, 66, 67, 68"
     )]
     pub command: ::core::option::Option<log_proposal::Command>,
 }
@@ -155,6 +155,12 @@ pub mod log_proposal {
         /// Since format 17. Ends a trial.
         #[prost(message, tag = "66")]
         EndTrial(super::EndTrial),
+        /// Since format 17. Makes a second entrance refuse its clients.
+        #[prost(message, tag = "67")]
+        CloseEntrance(super::CloseEntrance),
+        /// Since format 17. Ends the closure of a second entrance.
+        #[prost(message, tag = "68")]
+        OpenEntrance(super::OpenEntrance),
     }
 }
 /// Records the start or the end of outages.
@@ -192,6 +198,29 @@ pub struct TrySpec {
     /// Length of the trial, in nanoseconds.
     #[prost(uint64, tag = "2")]
     pub duration_ns: u64,
+}
+/// Makes a second entrance refuse its clients.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CloseEntrance {
+    /// The floating IP's name.
+    #[prost(string, tag = "1")]
+    pub ip: ::prost::alloc::string::String,
+    /// The reason, in one line.
+    #[prost(string, tag = "2")]
+    pub why: ::prost::alloc::string::String,
+    /// Whether an operator orders it.
+    #[prost(bool, tag = "3")]
+    pub is_manual: bool,
+}
+/// Ends the closure of a second entrance.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenEntrance {
+    /// The floating IP's name.
+    #[prost(string, tag = "1")]
+    pub ip: ::prost::alloc::string::String,
+    /// The reason, in one line.
+    #[prost(string, tag = "2")]
+    pub why: ::prost::alloc::string::String,
 }
 /// Ends a trial.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1161,6 +1190,28 @@ pub struct SnapshotFloatingIp {
     /// Since format 9. The owners that failed since the address was last served.
     #[prost(message, optional, tag = "7")]
     pub failed_owners: ::core::option::Option<SnapshotFailedOwners>,
+    /// Since format 17. The running closure of a second entrance, or the last one.
+    #[prost(message, optional, tag = "8")]
+    pub closure: ::core::option::Option<SnapshotClosure>,
+}
+/// An order to refuse connections at a second entrance.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotClosure {
+    /// Its start.
+    #[prost(uint64, tag = "1")]
+    pub since_ms: u64,
+    /// Its end, unless it still runs.
+    #[prost(uint64, optional, tag = "2")]
+    pub ended_ms: ::core::option::Option<u64>,
+    /// The reason, in one line.
+    #[prost(string, tag = "3")]
+    pub why: ::prost::alloc::string::String,
+    /// Whether an operator ordered it.
+    #[prost(bool, tag = "4")]
+    pub is_manual: bool,
+    /// Number of automatic closures that came shortly before it.
+    #[prost(uint32, tag = "5")]
+    pub repeats: u32,
 }
 /// Owners that were given an address and did not serve it.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -5,6 +5,7 @@ mod acme;
 mod automation;
 mod clock;
 mod drills;
+mod entrances;
 mod history;
 mod members;
 mod operations;
@@ -105,6 +106,8 @@ impl State {
             Command::TrySpec { spec, duration } => self.try_spec(revision, spec, by, *duration),
             Command::EndTrial { trial, failure } => Ok(self.end_trial(revision, *trial, failure.as_deref())),
             Command::RecordOutages { outages } => Ok(self.record_outages(outages)),
+            Command::CloseEntrance { ip, why, is_manual } => self.close_entrance(ip, why, *is_manual),
+            Command::OpenEntrance { ip, why } => Ok(self.open_entrance(ip, why)),
             Command::PutNode { node } => self.put_node(revision, node),
             Command::RetireNode { node } => self.retire_node(revision, *node, proposal.by_node()),
             Command::RaiseFormat { format } => self.raise_format(*format),

@@ -420,6 +420,7 @@ fn floating_ip() -> impl Strategy<Value = FloatingIpState> {
             last_call,
             call,
             failed_owners,
+            closure: None,
         },
     )
 }

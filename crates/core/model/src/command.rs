@@ -306,6 +306,20 @@ pub enum Command {
     RecordOutages { outages: Vec<Outage> },
     /// Replaces the specification, and begins a trial of this length.
     TrySpec { spec: Arc<ClusterSpec>, duration: Duration },
+    /// Makes a second entrance refuse its clients.
+    CloseEntrance {
+        ip: FloatingIpName,
+        /// The reason, in one line.
+        why: String,
+        /// Whether an operator orders it.
+        is_manual: bool,
+    },
+    /// Ends the closure of a second entrance.
+    OpenEntrance {
+        ip: FloatingIpName,
+        /// The reason, in one line.
+        why: String,
+    },
     /// Ends a trial. It has no effect after a later change of the specification.
     EndTrial {
         /// The revision at which it began.
@@ -339,6 +353,8 @@ impl Command {
             Self::Acme(_) | Self::SetUpstreamAddresses { .. } => Format::WEB,
             Self::BeginOperation { reason: Reason::OperatorClose, .. }
             | Self::RecordOutages { .. }
+            | Self::CloseEntrance { .. }
+            | Self::OpenEntrance { .. }
             | Self::EndTrial { .. } => Format::EXCLUSIONS,
             Self::BeginOperation { detection, .. } if !detection.is_zero() => Format::RECORDS,
             Self::BeginOperation { reason, .. } if reason.is_of_format_9() => Format::AVAILABILITY,

@@ -138,11 +138,17 @@ pub enum DisabledRule {
     LastConnectionsUnconfirmed,
     /// Reconciler: a route that changes after the timeout of its step ends no move.
     LateRouteIgnored,
+    /// Second entrance: prefers the instances of its own site.
+    EntrancesApart,
+    /// Second entrance: stays open while it is cut off from the active site.
+    EntranceNeverCloses,
+    /// Second entrance: stays closed when the first is lost.
+    EntranceStaysClosed,
 }
 
 impl DisabledRule {
     /// All rules that can be disabled.
-    pub const ALL: [Self; 66] = [
+    pub const ALL: [Self; 69] = [
         Self::GrantWithoutRound,
         Self::GrantFromOlderRound,
         Self::GrantAfterProposedRevoke,
@@ -209,6 +215,9 @@ impl DisabledRule {
         Self::NewOwnerDrains,
         Self::LastConnectionsUnconfirmed,
         Self::LateRouteIgnored,
+        Self::EntrancesApart,
+        Self::EntranceNeverCloses,
+        Self::EntranceStaysClosed,
     ];
 
     /// Number of lease rules at the start of [`Self::ALL`]. The tests of the controller cover them.

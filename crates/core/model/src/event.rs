@@ -26,6 +26,13 @@ pub enum Event {
         /// The requester.
         by: String,
     },
+    /// A second entrance closed or opened.
+    EntranceChanged {
+        ip: FloatingIpName,
+        is_open: bool,
+        /// The reason, in one line.
+        why: String,
+    },
     /// A trial of a specification began or ended.
     TrialChanged(Trial),
     /// An outage has lasted for a while, or has ended.
@@ -283,6 +290,7 @@ impl Event {
             | Self::ProviderCallSent { ip, .. }
             | Self::ProviderCallRecalled { ip, .. }
             | Self::ProviderCallEnded { ip, .. }
+            | Self::EntranceChanged { ip, .. }
             | Self::OutageRecorded(Outage { ip, .. }) => Some(ip),
             _ => None,
         }

@@ -8,6 +8,7 @@ mod certificate;
 pub mod diff;
 mod drills;
 mod dynamic;
+mod entrances;
 mod floating_ip;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -155,7 +156,9 @@ impl ClusterSpec {
 
     /// Returns the oldest format that supports all settings in use.
     pub(crate) fn required_format(&self) -> Format {
-        if !self.media.enabled {
+        if self.floating_ips.iter().any(FloatingIpSpec::is_of_format_17) {
+            Format::EXCLUSIONS
+        } else if !self.media.enabled {
             Format::RECORDS
         } else if self.is_of_format_15() {
             Format::GATEWAY
@@ -279,12 +282,23 @@ impl ClusterSpec {
     /// The nodes that may own a floating IP.
     pub fn candidates<'a>(&'a self, ip: &'a FloatingIpSpec) -> impl Iterator<Item = &'a NodeSpec> {
         let sites = self.owner_sites(ip);
-        self.nodes.iter().filter(move |node| node.kind.may_own() && sites.contains(&&node.site))
+        let is_named = |node: &&NodeSpec| ip.node.as_ref().is_none_or(|name| *name == node.name);
+        self.nodes
+            .iter()
+            .filter(move |node| node.kind.may_own() && sites.contains(&&node.site))
+            .filter(is_named)
+    }
+
+    /// Whether a node may own a floating IP.
+    pub fn is_candidate(&self, ip: &FloatingIpSpec, node: NodeId) -> bool {
+        self.candidates(ip).any(|candidate| candidate.id == node)
     }
 
     /// The sites that may own a floating IP, the preferred one first.
     pub fn owner_sites<'a>(&'a self, ip: &'a FloatingIpSpec) -> Vec<&'a SiteName> {
-        if ip.sites.is_empty() {
+        if let Some(name) = &ip.node {
+            self.node_named(name).map(|node| &node.site).into_iter().collect()
+        } else if ip.sites.is_empty() {
             self.sites.iter().filter(|site| !site.witness).map(|site| &site.name).collect()
         } else {
             ip.sites.iter().collect()

@@ -1,5 +1,6 @@
 //! The replicated state. Every node holds the same value at the same revision.
 
+pub mod closure;
 pub mod failover_stats;
 pub mod failures;
 pub mod outage;
@@ -13,6 +14,7 @@ pub(crate) mod upstream_index;
 
 use crate::acme::AcmeState;
 use crate::certificates::{CertificateSerial, Withdrawal};
+use crate::disabled_rules::{DisabledRule, DisabledRules};
 use crate::drill::{DrillRecord, RunningDrill};
 use crate::format::Format;
 use crate::ids::{
@@ -27,6 +29,7 @@ use crate::state::outage::OutageLog;
 use crate::state::trial::Trial;
 use crate::time::WallTime;
 use crate::timing::LeaseBound;
+use closure::Closure;
 use failures::{FailedOwners, LostIncarnation, SUCCESS_AFTER};
 use owner::Owner;
 use provider_call::ProviderCall;
@@ -239,6 +242,8 @@ pub struct FloatingIpState {
     pub call: Option<ProviderCall>,
     /// The owners that failed since the address was last served.
     pub failed_owners: FailedOwners,
+    /// The running closure of a second entrance, or the last one.
+    pub closure: Option<Closure>,
 }
 
 impl FloatingIpState {
@@ -391,8 +396,7 @@ impl State {
         let spec = self.spec.as_ref()?;
         let site = spec.site(site)?;
         let is_here = |ip: &&FloatingIpSpec| self.owner_site(&ip.name) == Some(&site.name);
-        let owned =
-            spec.floating_ips.iter().find(is_here).filter(|_| site.announce == AnnounceMode::Floating);
+        let owned = spec.first_entrances().find(is_here).filter(|_| site.announce == AnnounceMode::Floating);
         owned.map(|ip| ip.address).or(site.announced_ip)
     }
 
@@ -402,12 +406,24 @@ impl State {
         self.spec.as_ref()?.node(owner.node).map(|node| &node.site)
     }
 
-    /// Returns the sites in order of preference for requests to this floating IP: the owner's site, then the
+    /// Returns the running closure of a second entrance.
+    pub fn closure(&self, ip: &FloatingIpName) -> Option<&Closure> {
+        self.floating_ips.get(ip)?.closure.as_ref().filter(|closure| closure.ended.is_none())
+    }
+
+    /// Returns the site that gets the new clients of an address: that of the first entrance's owner.
+    pub fn active_site(&self, ip: &FloatingIpSpec) -> Option<&SiteName> {
+        let first =
+            ip.joins.as_ref().filter(|_| !DisabledRules::for_thread().has(DisabledRule::EntrancesApart));
+        self.owner_site(first.unwrap_or(&ip.name))
+    }
+
+    /// Returns the sites in order of preference for requests to this floating IP: the active site, then the
     /// specification's order. The order comes from the replicated state, so that a hash selects the same
     /// upstream on every node.
     pub fn site_preference(&self, ip: Option<&FloatingIpSpec>) -> Vec<SiteName> {
         let Some(spec) = &self.spec else { return Vec::new() };
-        let owner_site = ip.and_then(|ip| self.owner_site(&ip.name));
+        let owner_site = ip.and_then(|ip| self.active_site(ip));
         let rest = spec.sites.iter().filter(|site| !site.witness).map(|site| &site.name);
         owner_site.into_iter().chain(rest.filter(|site| Some(*site) != owner_site)).cloned().collect()
     }

@@ -90,6 +90,9 @@ pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
         CliCommand::Events(arguments) => at_cluster(&arguments.client, inspect::events::list(&arguments)),
         CliCommand::Rto(arguments) => at_cluster(&arguments.client, inspect::rto::run(&arguments)),
         CliCommand::Explain(arguments) => at_cluster(&arguments.client, inspect::explain::run(&arguments)),
+        CliCommand::Switchover(arguments) if arguments.empty || arguments.returns => {
+            at_cluster(&arguments.common.client, operate::whole_sites::run(&arguments))
+        }
         CliCommand::Switchover(arguments) => {
             let (common, closes) = (&arguments.common, arguments.close);
             at_cluster(&common.client, operate::moves::run(MoveKind::Switchover, common, closes))

@@ -42,10 +42,10 @@ function addressView(address, index) {
   const buttons = present([
     isDown && address.has_able_standby && button("Fail over…", "failover", address.name, null, "failover", !isOffered && page.overview.has_quorum),
     // One button has both tasks, so that it keeps the focus during a move.
-    address.moving ? button("Abort the move…", "abort", address.name, null, "move") : button("Switch over…", "switchover", address.name, null, "move"),
+    !address.is_fixed && (address.moving ? button("Abort the move…", "abort", address.name, null, "move") : button("Switch over…", "switchover", address.name, null, "move")),
     index === 0 && (page.overview.is_paused ? button("Resume…", "resume") : button("Pause…", "pause")),
   ]);
-  return section(`${address.name} · ${address.address}`,
+  return section(`${address.name} · ${address.address}${address.joins ? ` · second entrance to ${address.joins}` : ""}`,
     h("dl", { class: "facts" }, item("Owner", address.owner), item("Served, as seen from outside", address.served), item("Failover", address.failover)),
     // Without a quorum, the running outage is not recorded yet.
     address.availability && page.overview.has_quorum && h("p", { class: "note" }, `Availability: ${address.availability}`),

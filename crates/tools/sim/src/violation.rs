@@ -53,6 +53,12 @@ pub enum Rule {
     NoNeedlessMove,
     /// Without a fault, neither a switchover nor a reload closes a connection.
     ConnectionsKept,
+    /// Both entrances of a service prefer the same site.
+    OneActiveSite,
+    /// A second entrance is closed only while it is cut off and the first serves.
+    AnEntranceIsOpen,
+    /// A second entrance that is cut off from the active site closes in time, and no address moves for it.
+    CutEntranceCloses,
     /// A node whose certificate is withdrawn gets no later entry.
     WithdrawnLearnsNothing,
     /// No assertion fails.

@@ -201,6 +201,14 @@ impl Client {
         Ok(Revision(answer.await?.revision))
     }
 
+    /// Opens or closes a second entrance.
+    pub async fn set_entrance(&self, ip: &str, open: bool, reason: &str) -> Result<Revision, ApiError> {
+        let (floating_ip, reason) = (ip.to_owned(), reason.to_owned());
+        let request = v1::SetEntranceRequest { mutation: Some(new_mutation()), floating_ip, open, reason };
+        let answer = call!(self, MaintenanceServiceClient, set_entrance, request);
+        Ok(Revision(answer.await?.revision))
+    }
+
     /// Promotes the Redis server of another node to primary.
     pub async fn switch_redis(&self, to: NodeId, reason: &str) -> Result<Revision, ApiError> {
         let (mutation, reason) = (Some(new_mutation()), reason.to_owned());

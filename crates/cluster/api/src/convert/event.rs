@@ -21,6 +21,11 @@ use twinsite_model::{
 pub fn event_to_pb(names: &NodeNames, event: &Event) -> v1::Event {
     let wire = match event {
         Event::SpecApplied { by } => Wire::SpecApplied(v1::SpecApplied { by: by.clone() }),
+        Event::EntranceChanged { ip, is_open, why } => Wire::EntranceChanged(v1::EntranceChanged {
+            floating_ip: ip.to_string(),
+            open: *is_open,
+            why: why.clone(),
+        }),
         Event::TrialChanged(trial) => Wire::Trial(records::trial_to_pb(trial)),
         Event::OutageRecorded(outage) => Wire::Outage(records::outage_to_pb(outage)),
         Event::TicketKeyRotated => Wire::TicketKeyRotated(v1::TicketKeyRotated {}),
@@ -228,6 +233,9 @@ fn redis_mode(mode: v1::RedisMode) -> Result<RedisMode, UnknownWireValue> {
 pub fn event(wire: v1::Event) -> Result<Event, UnknownWireValue> {
     Ok(match wire.event.ok_or(UnknownWireValue("event"))? {
         Wire::SpecApplied(e) => Event::SpecApplied { by: e.by },
+        Wire::EntranceChanged(e) => {
+            Event::EntranceChanged { ip: parsed(&e.floating_ip)?, is_open: e.open, why: e.why }
+        }
         Wire::Trial(e) => Event::TrialChanged(records::trial(e)),
         Wire::Outage(e) => Event::OutageRecorded(records::outage(e)?),
         Wire::TicketKeyRotated(_) => Event::TicketKeyRotated,
@@ -412,6 +420,7 @@ mod tests {
         let text = || "text".to_owned();
         vec![
             Event::SpecApplied { by: text() },
+            Event::EntranceChanged { ip: "second".parse().unwrap(), is_open: true, why: text() },
             Event::TrialChanged(twinsite_model::Trial {
                 revision: twinsite_model::Revision(4),
                 by: text(),

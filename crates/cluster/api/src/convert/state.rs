@@ -196,6 +196,13 @@ fn floating_ips(state: &State, spec: &ClusterSpec) -> Vec<v1::FloatingIpState> {
             address: ip.address.to_string(),
             revision: state.revision_of(&StateObject::FloatingIp(ip.name.clone())).0,
             availability: None,
+            joins: ip.joins.as_ref().map(ToString::to_string).unwrap_or_default(),
+            fixed: ip.is_fixed(),
+            closure: state.closure(&ip.name).map(|closure| v1::Closure {
+                since_ms: closure.since.0,
+                why: closure.why.clone(),
+                manual: closure.is_manual,
+            }),
             ports: ip.ports.iter().map(|port| u32::from(*port)).collect(),
             owner: entry.and_then(|entry| entry.owner.as_ref()).map(|owner| owner_to_pb(Some(state), owner)),
             operation: entry

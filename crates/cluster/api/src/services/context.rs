@@ -93,14 +93,17 @@ pub(super) fn floating_ip(state: &State, name: &str) -> Result<FloatingIpName, S
                 .into())
         };
     }
-    match spec.floating_ips.as_slice() {
+    match spec.first_entrances().collect::<Vec<_>>().as_slice() {
         [only] => Ok(only.name.clone()),
         [] => {
             Err(ApiError::new(ErrorReason::UnknownFloatingIp, "the specification has no floating IP").into())
         }
         several => {
             let names: Vec<_> = several.iter().map(|ip| ip.name.as_str()).collect();
-            Err(invalid("floating_ip", format!("name one of {}", names.join(", "))))
+            Err(invalid(
+                "floating_ip",
+                format!("name one of {}; a command takes it as `--ip`", names.join(", ")),
+            ))
         }
     }
 }

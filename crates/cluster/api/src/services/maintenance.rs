@@ -21,6 +21,7 @@ change_requests!(
     ResetBreakerRequest,
     ResumeRequest,
     SetDrainRequest,
+    SetEntranceRequest,
     SwitchRedisRequest
 );
 
@@ -77,6 +78,22 @@ impl MaintenanceService for Service {
         let revision =
             self.0.backend.change(&caller, given, OperatorAction::Propose(Command::ResetBreaker)).await?;
         Ok(Response::new(v1::ResetBreakerResponse { revision: revision.0 }))
+    }
+
+    async fn set_entrance(
+        &self,
+        request: Request<v1::SetEntranceRequest>,
+    ) -> Result<Response<v1::SetEntranceResponse>, Status> {
+        let (caller, given, request) = self.0.change(request, Role::Operator)?;
+        let (ip, why) = (parsed("floating_ip", &request.floating_ip)?, shortened(request.reason));
+        let why = if why.is_empty() { "an operator asked for it".to_owned() } else { why };
+        let command = if request.open {
+            Command::OpenEntrance { ip, why }
+        } else {
+            Command::CloseEntrance { ip, why, is_manual: true }
+        };
+        let revision = self.0.backend.change(&caller, given, OperatorAction::Propose(command)).await?;
+        Ok(Response::new(v1::SetEntranceResponse { revision: revision.0 }))
     }
 
     async fn switch_redis(

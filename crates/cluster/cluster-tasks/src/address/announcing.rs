@@ -166,7 +166,7 @@ fn desired_announcement(
 ) -> Option<Announcement> {
     let spec = state.spec.as_ref()?;
     let site = spec.site(&spec.node(me)?.site)?;
-    let observed = spec.floating_ips.iter().map(|ip| {
+    let observed = spec.first_entrances().map(|ip| {
         let seen = observed_location(state, spec, &site.name, ip, sight);
         FloatingIpObservation { address: ip.address, seen }
     });

@@ -76,7 +76,7 @@ fn has_arrived(
     // The history no longer has the move, so it was long ago.
     let Some(operation) = assignment(state, &ip.name) else { return true };
     let observed = operation.step(Step::Observe).and_then(|step| step.finished).map(|(_, result)| result);
-    if !ip.provider.is_routed() {
+    if !ip.provider.needs_calls() {
         return observed.is_some() || operation.ended.is_some();
     }
     if observed == Some(StepResult::Done) {

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::Instrument;
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
-use twinsite_model::{ClusterSpec, FloatingIpName, InterfaceName, NodeId};
+use twinsite_model::{ClusterSpec, FloatingIpName, InterfaceName};
 
 /// Manages the lease tasks of the floating IPs. A started task runs until this incarnation ends.
 pub(crate) struct FloatingIpSupervisor<M: NodeRuntime> {
@@ -25,10 +25,6 @@ pub(crate) struct FloatingIpSupervisor<M: NodeRuntime> {
     /// Aborts the lease tasks, without a release, when this supervisor is dropped.
     orphaned: CancellationToken,
     _orphans: DropGuard,
-}
-
-pub(crate) fn is_candidate(spec: &ClusterSpec, ip: &FloatingIpSpec, node: NodeId) -> bool {
-    spec.candidates(ip).any(|candidate| candidate.id == node)
 }
 
 /// Returns the ports of an address. The ports of a routed address need not be free, because every candidate
@@ -101,7 +97,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
                 continue;
             }
             // Another address or interface under the same name: the old one is released before the new driver starts.
-            if (holds.is_some() || is_candidate(spec, ip, node_context.me))
+            if (holds.is_some() || spec.is_candidate(ip, node_context.me))
                 && let Some(tools) = tools(ip)
             {
                 self.start_driver(spec, ip, tools, node_context);
@@ -119,7 +115,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
     ) -> bool {
         let me = node_context.me;
         let may_own = spec.node(me).is_some_and(|node| node.kind.may_own());
-        let stays = |ip: &FloatingIpSpec| is_candidate(spec, ip, me) || may_own && is_leaving(&ip.name);
+        let stays = |ip: &FloatingIpSpec| spec.is_candidate(ip, me) || may_own && is_leaving(&ip.name);
         let kept: BTreeSet<_> = spec.floating_ips.iter().filter(|ip| stays(ip)).map(|ip| &ip.name).collect();
         let mut has_withdrawn = false;
         for (ip, task) in
@@ -134,10 +130,12 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
 
     /// Applies port changes from the specification without moving the address. Call this only after the proxy
     /// knows the new ports, so that a TLS port is not mistaken for a plain one.
-    pub(crate) fn reconcile_ports(&mut self, spec: &ClusterSpec) {
+    /// A `closed` entrance has no ports, so the kernel refuses its clients.
+    pub(crate) fn reconcile_ports(&mut self, spec: &ClusterSpec, closed: &BTreeSet<FloatingIpName>) {
         for ip in &spec.floating_ips {
             let holds = self.appointed.get_mut(&ip.name).and_then(|agent| agent.holds.as_mut());
-            let wanted = served_ports(ip);
+            let mut wanted = served_ports(ip);
+            wanted.ports.retain(|_| !closed.contains(&ip.name));
             if let Some(holds) = holds.filter(|holds| holds.ports != wanted) {
                 holds.ip_driver.serve(wanted.clone());
                 holds.ports = wanted;

@@ -43,6 +43,7 @@ impl<'a> AlarmFields<'a> {
                 let upstreams: Vec<_> = upstreams.iter().map(ToString::to_string).collect();
                 Self { detail: Some(format!("unreachable: {}", upstreams.join(", "))), ..Self::about(ip) }
             }
+            Alarm::EntranceClosed { ip, why, .. } => Self { detail: Some(why.clone()), ..Self::about(ip) },
             Alarm::SiteUnhealthy { site } => Self::detail(format!("site {site}")),
             Alarm::RedisMissing => Self::default(),
             Alarm::RedisAlone { node } => Self::default().at(*node),

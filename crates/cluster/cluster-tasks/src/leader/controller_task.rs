@@ -142,7 +142,7 @@ impl ControllerHandle {
     ) -> Result<twinsite_controller::ProviderDigest, ControllerBusy> {
         let state = raft.state();
         let mut ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
-        if !ips.any(|ip| ip.provider.is_routed()) {
+        if !ips.any(|ip| ip.provider.needs_calls()) {
             return Ok(twinsite_controller::ProviderDigest::default());
         }
         self.inspect(move |controller| controller.provider_digest(M::boot_now(), M::wall_now(), &state)).await

@@ -68,12 +68,12 @@ impl ExternalProber {
         }
     }
 
-    /// Chooses the targets and the timing. It skips a routed address that `is_bound_here`, because the probe would only
-    /// reach this host.
+    /// Chooses the targets and the timing. It skips a routed address that `is_pointless` to probe, because it is bound
+    /// here or closed.
     pub(crate) fn configure<M: NodeRuntime>(
         &self,
         spec: &ClusterSpec,
-        is_bound_here: impl Fn(&FloatingIpSpec) -> bool,
+        is_pointless: impl Fn(&FloatingIpSpec) -> bool,
     ) {
         let pace = ProbePace::of(spec);
         let config = |ip: &FloatingIpSpec| {
@@ -84,7 +84,7 @@ impl ExternalProber {
                 ip.ports.iter().copied().filter(|port| is_direct && *port != address.port()).collect();
             Some((ip.name.clone(), ProbeConfig { address, others, pace }))
         };
-        let remote = spec.floating_ips.iter().filter(|ip| !(ip.provider.is_routed() && is_bound_here(ip)));
+        let remote = spec.floating_ips.iter().filter(|ip| !(ip.provider.is_routed() && is_pointless(ip)));
         let wanted: BTreeMap<_, _> = remote.filter_map(config).collect();
         let mut running = self.running();
         running.retain(|ip, handle| wanted.get(ip) == Some(&handle.probe.config));

@@ -6,7 +6,6 @@ mod series;
 mod targets;
 
 use super::sender::ProbeSender;
-use crate::address::floating_ip_supervisor::is_candidate;
 use crate::context::NodeContext;
 use crate::peer::peers::PeerRpc;
 use crate::runtime::NodeRuntime;
@@ -178,7 +177,8 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
             // An observer that has lost its route was still beyond the router.
             let beyond_router =
                 self.network.is_beyond_router(address).or_else(|| before.get(&ip.name)?.beyond_router);
-            let targets = Targets::choose(spec, ip, state.owner(&ip.name), self.context.me, &hosts);
+            let owner = state.owner(&ip.name).filter(|_| state.closure(&ip.name).is_none());
+            let targets = Targets::choose(spec, ip, owner, self.context.me, &hosts);
             self.observers.insert(ip.name.clone(), Observer { beyond_router, targets });
         }
         self.probes
@@ -187,7 +187,7 @@ impl<M: NodeRuntime, P: PeerRpc, N: HostNetwork> PathMonitor<M, P, N> {
 
     fn own_paths(&mut self, spec: &ClusterSpec, now: BootTime) -> BTreeMap<FloatingIpName, PathView> {
         let is_measured = |ip: &&FloatingIpSpec| {
-            self.observers.contains_key(&ip.name) && is_candidate(spec, ip, self.context.me)
+            self.observers.contains_key(&ip.name) && spec.is_candidate(ip, self.context.me)
         };
         let ips: Vec<_> = spec.floating_ips.iter().filter(is_measured).collect();
         let mut before = std::mem::take(&mut self.own);

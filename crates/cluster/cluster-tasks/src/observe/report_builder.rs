@@ -2,7 +2,6 @@
 
 use super::outside::{ExternalProbeResults, ExternalProber};
 use super::paths::PathFindings;
-use crate::address::floating_ip_supervisor::is_candidate;
 use crate::context::NodeContext;
 use crate::peer::peers::PeerRpc;
 use crate::peer::report::{ObservationChange, ProbeSource};
@@ -83,7 +82,7 @@ pub struct ClientActivity {
 pub fn unable_to_serve(state: &State, me: NodeId, obstacles: &PreflightFailures) -> Option<String> {
     let spec = state.spec.as_ref()?;
     let mut first = None;
-    for ip in spec.floating_ips.iter().filter(|ip| is_candidate(spec, ip, me)) {
+    for ip in spec.floating_ips.iter().filter(|ip| spec.is_candidate(ip, me)) {
         let why = obstacles.get(&ip.name)?;
         first.get_or_insert_with(|| format!("{} could not be served here: {why}", ip.name));
     }
@@ -238,7 +237,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ReportBuilder<M, P, H> {
                 (view.last_clients, view.last_routed_clients) = (clients.connected, clients.connected_routed);
                 view.last_traffic = clients.acknowledged;
             }
-            if let Some(status) = providers.remove(&ip.name).filter(|_| ip.provider.is_routed()) {
+            if let Some(status) = providers.remove(&ip.name).filter(|_| ip.provider.needs_calls()) {
                 let provider = status.provider();
                 let is_able = u8::from(provider == ProviderView::Able);
                 metrics::gauge!("twinsite_provider_able", "floating_ip" => ip.name.to_string()).set(is_able);

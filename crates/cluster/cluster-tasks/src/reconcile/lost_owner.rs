@@ -21,9 +21,11 @@ pub(super) fn stale_connections(
     reachable: &BTreeSet<NodeId>,
 ) -> Option<StaleConnections> {
     let spec = state.spec.as_ref()?;
+    // The calls that entered through a lost second entrance still have media, and an abort would end them.
+    spec.floating_ip(ip).filter(|ip| ip.joins.is_none())?;
     let operation = assignment(state, ip).filter(|operation| operation.reason == Reason::OwnerSilent)?;
     let lost = spec.node(operation.from.as_ref()?.node)?;
-    let mut owners = spec.floating_ips.iter().filter_map(|ip| state.owner(&ip.name));
+    let mut owners = spec.first_entrances().filter_map(|ip| state.owner(&ip.name));
     if reachable.contains(&lost.id) || owners.any(|owner| owner.node == lost.id) {
         return None;
     }

@@ -39,6 +39,9 @@ pub(crate) fn drawback(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Op
 
 /// Returns the worst effect on the clients of an address.
 pub(crate) fn impact(view: &View<'_>, ip: &FloatingIpSpec) -> Impact {
+    if view.state.closure(&ip.name).is_some() {
+        return Impact::Served;
+    }
     let Some(owner) = view.owner(&ip.name) else { return Impact::NotServed };
     findings(view, ip, owner.node).iter().map(|finding| finding.impact).min().unwrap_or(Impact::Served)
 }
@@ -60,8 +63,9 @@ pub(crate) fn findings(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Ve
         None => vec![Finding::unknown("it does not report")],
     };
     found.retain(|finding| !finding.evidence.is_disabled());
-    // The delay for failing probes begins when the carrier is back.
-    if found.iter().all(|finding| finding.evidence != Evidence::Path(PathFault::NoCarrier)) {
+    // The delay for failing probes begins when the carrier is back. A closed entrance refuses them on purpose.
+    let has_carrier = found.iter().all(|finding| finding.evidence != Evidence::Path(PathFault::NoCarrier));
+    if has_carrier && view.state.closure(&ip.name).is_none() {
         let from_outside = Outside::of(view, ip).findings(node);
         found.extend(from_outside.into_iter().filter(|finding| !finding.evidence.is_disabled()));
     }

@@ -2,6 +2,7 @@
 
 use super::grade::{Evidence, Grade};
 use super::verdicts::HealthVotes;
+use crate::duties::entrances::EntranceJudge;
 use crate::duties::outages::OutageMeter;
 use crate::duties::trials::TrialJudge;
 use crate::feedback::notice::Alarm;
@@ -87,6 +88,7 @@ pub(crate) struct LeaderTerm {
     pub(crate) alarms_evaluated_at: Option<BootTime>,
     pub(crate) outages: OutageMeter,
     pub(crate) trial: TrialJudge,
+    pub(crate) entrances: EntranceJudge,
     pub(crate) rooms_in_use: BTreeSet<RoomKey>,
     pub(crate) rooms_tended: BootTime,
     /// Time of the next scheduled evaluation.
@@ -113,6 +115,8 @@ pub(crate) enum Subject {
     Clock,
     /// The record of outages.
     Outages,
+    /// The closures of second entrances.
+    Entrances,
     /// The end of a trial.
     Trial,
     /// The storage format.
@@ -208,6 +212,7 @@ impl LeaderTerm {
             alarms_evaluated_at: None,
             outages: OutageMeter::default(),
             trial: TrialJudge::default(),
+            entrances: EntranceJudge::default(),
             rooms_in_use: BTreeSet::new(),
             rooms_tended: now,
             wake: Some(now),

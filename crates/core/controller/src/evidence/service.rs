@@ -30,6 +30,10 @@ pub(crate) enum Failure {
 }
 
 pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
+    // The clients of a closed entrance take the first, which has its own judgement.
+    if view.state.closure(&ip.name).is_some() {
+        return Service::Served(view.now);
+    }
     let Some(owner) = view.owner(&ip.name) else { return Service::Down(Failure::Vacant(None)) };
     let is_gone = owner.revoked || placement::owner_gone(view, ip, owner).is_ok();
     let receiver = provider_calls::receiver(view, ip).unwrap_or(owner.node);

@@ -26,7 +26,8 @@ pub(crate) fn is_redis_down(view: &View<'_>) -> bool {
 
 /// Returns the cause if every upstream at a node's site is unhealthy, and another site is demonstrably better.
 pub(crate) fn fault(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<String> {
-    let site = view.site_of(node).filter(|site| view.health(site).all_bad())?;
+    // A second entrance uses the instances of the first.
+    let site = view.site_of(node).filter(|site| ip.joins.is_none() && view.health(site).all_bad())?;
     if view.owner(&ip.name).is_some_and(|owner| owner.node == node && reason_to_stay(view, owner).is_some()) {
         return None;
     }

@@ -127,6 +127,11 @@ impl HealthVotes {
         }
     }
 
+    /// Returns a node's vote on an upstream.
+    pub(crate) fn is_good(&self, node: NodeId, upstream: &UpstreamName) -> Option<bool> {
+        Some(self.votes.get(upstream)?.get(&node)?.healthy)
+    }
+
     /// Whether a node finds any upstream healthy; `None` if it has no votes.
     pub(crate) fn has_good_vote(&self, node: NodeId) -> Option<bool> {
         self.counts.get(&node).filter(|counts| **counts != [0, 0]).map(|[_, good]| *good > 0)

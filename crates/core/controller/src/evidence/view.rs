@@ -69,7 +69,11 @@ impl<'a> View<'a> {
         };
         let all = self.observers();
         let deciding = all.iter().filter(decides).copied().collect();
-        Observers { all, deciding, tie_delay: self.timing.detection_time().max(self.index.probe_round()) }
+        let long_delay = self.timing.detection_time().max(self.index.probe_round());
+        // A cut that has closed an entrance has lasted that long already.
+        let mut closures = self.spec.floating_ips.iter().filter_map(|ip| self.state.closure(&ip.name));
+        let tie_delay = if closures.any(|closure| !closure.is_manual) { Duration::ZERO } else { long_delay };
+        Observers { all, deciding, tie_delay }
     }
 
     /// Returns the nodes that have a vote. An added node has none until it has caught up.

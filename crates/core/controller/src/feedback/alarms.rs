@@ -55,9 +55,17 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
     alarms.extend(lesser_faults(view).chain(probe_warnings(view)));
     let misannounced = (journal::misannounced(view).len() + invalid_announcements(view)) as u32;
     for ip in &view.spec.floating_ips {
+        if let Some(closure) = view.state.closure(&ip.name) {
+            alarms.insert(Alarm::EntranceClosed {
+                ip: ip.name.clone(),
+                why: closure.why.clone(),
+                is_manual: closure.is_manual,
+            });
+            continue;
+        }
         let owner = view.owner(&ip.name).map(|owner| owner.node);
         let mut others = view.spec.nodes.iter().filter(|node| Some(node.id) != owner);
-        if !others.any(|node| rules::unfit(view, ip, node).is_none()) {
+        if !ip.is_fixed() && !others.any(|node| rules::unfit(view, ip, node).is_none()) {
             alarms.insert(Alarm::NoStandby { ip: ip.name.clone() });
         }
         let obstacle = obstacle(view, ip);

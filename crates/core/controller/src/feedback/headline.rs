@@ -5,6 +5,7 @@ use super::notice::{Alarm, Drift};
 use super::problems::{self, Cause, Problem};
 use super::{certificates, explain};
 use crate::evidence::grade::{self, Impact};
+use crate::evidence::service::{self, Service};
 use crate::evidence::view::View;
 use twinsite_model::{FloatingIpName, NodeId};
 
@@ -19,6 +20,8 @@ pub struct Summary {
     pub unable: Vec<(FloatingIpName, NodeId, String)>,
     /// Whether the TLS ports have no certificate.
     pub lacks_certificate: bool,
+    /// The open and served addresses that have another entrance beside them.
+    pub served_entrances: Vec<FloatingIpName>,
 }
 
 /// The most important fact about the cluster.
@@ -81,7 +84,15 @@ pub(crate) fn summary(view: &View<'_>, me: NodeId) -> Summary {
         problems,
         unable: unable.collect(),
         lacks_certificate: certificates::are_missing(view),
+        served_entrances: served_entrances(view),
     }
+}
+
+fn served_entrances(view: &View<'_>) -> Vec<FloatingIpName> {
+    let seconds = view.spec.floating_ips.iter().filter(|ip| ip.joins.is_some());
+    let entrances = seconds.flat_map(|ip| [Some(ip), view.spec.first_entrance(ip)]).flatten();
+    let open = entrances.filter(|ip| view.state.closure(&ip.name).is_none());
+    open.filter(|ip| matches!(service::of(view, ip), Service::Served(_))).map(|ip| ip.name.clone()).collect()
 }
 
 fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
@@ -111,7 +122,11 @@ fn headline(view: &View<'_>, me: NodeId, problems: &[Problem]) -> Headline {
     if !view.settled() || matches!(worst, Some((Impact::Unconfirmed, _))) {
         return Headline::Unconfirmed;
     }
-    if ips.iter().any(|ip| !matches!(explain::forecast(view, me, ip), Forecast::Possible { .. })) {
+    if view
+        .spec
+        .first_entrances()
+        .any(|ip| !matches!(explain::forecast(view, me, ip), Forecast::Possible { .. }))
+    {
         return Headline::NoFailover;
     }
     match problems.len() {

@@ -135,6 +135,14 @@ pub enum Alarm {
         /// The affected instances, as far as they are reported.
         upstreams: Vec<UpstreamName>,
     },
+    /// A second entrance refuses its clients, so that they take the first.
+    EntranceClosed {
+        ip: FloatingIpName,
+        /// The reason, in one line.
+        why: String,
+        /// Whether an operator closed it.
+        is_manual: bool,
+    },
     /// No upstream of a site is healthy.
     SiteUnhealthy { site: SiteName },
     /// No server of the managed Redis can be used: meeting servers wait, and then get errors.
@@ -167,7 +175,7 @@ pub enum Alarm {
 
 impl Alarm {
     /// The names of all alarms.
-    pub const NAMES: [&'static str; 19] = [
+    pub const NAMES: [&'static str; 20] = [
         "redundancy-lost",
         "no-standby",
         "not-served",
@@ -181,6 +189,7 @@ impl Alarm {
         "node-degraded",
         "requests-fail",
         "media-lost",
+        "entrance-closed",
         "site-unhealthy",
         "redis-missing",
         "redis-alone",
@@ -215,6 +224,7 @@ impl Alarm {
             | Self::FailoverPending { ip }
             | Self::ProviderUnable { ip, .. }
             | Self::NodeUnable { ip, .. }
+            | Self::EntranceClosed { ip, .. }
             | Self::MediaLost { ip, .. } => Some(ip),
             _ => None,
         }

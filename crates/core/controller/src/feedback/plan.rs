@@ -164,7 +164,7 @@ fn steps(
     fence: &MovePlanStep,
     commit: Duration,
 ) -> Vec<MovePlanStep> {
-    let observe = journal::observe_limit(view, ip.provider.is_routed());
+    let observe = journal::observe_limit(view, ip.provider.needs_calls());
     let step = |step, what: &str, at_most| MovePlanStep { step, what: what.to_owned(), at_most };
     let mut steps =
         vec![step(Step::Decide, "the rules are checked again, and the decision is committed", commit)];

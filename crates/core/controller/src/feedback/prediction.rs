@@ -32,7 +32,7 @@ const COMMIT: Duration = Duration::from_millis(10);
 
 /// Estimates the time from the fence until the target holds the address: four commits, and the call of a provider.
 pub(crate) fn usual_handover(view: &View<'_>, ip: &FloatingIpSpec) -> Duration {
-    let provider = if ip.provider.is_routed() { view.timing.provider_call } else { Duration::ZERO };
+    let provider = if ip.provider.needs_calls() { view.timing.provider_call } else { Duration::ZERO };
     4 * COMMIT + provider
 }
 

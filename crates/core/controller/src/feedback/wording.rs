@@ -37,6 +37,7 @@ impl Summary {
                 let others =
                     self.problems.iter().flat_map(|problem| &problem.unserved).filter(|other| *other != ip);
                 down(state, std::iter::once(ip).chain(others))
+                    + &self.other_entrance(state, ip).unwrap_or_default()
             }
             Headline::NoCertificate => "HTTPS is not served: every handshake fails".to_owned(),
             Headline::Moving(ip, to) => format!("{ip} is moving to {}", state.node_name(*to)),
@@ -52,6 +53,14 @@ impl Summary {
             Headline::Ready => "Served, and ready to fail over".to_owned(),
             Headline::Healthy => "The cluster is healthy".to_owned(),
         }
+    }
+
+    /// Names the entrance that is left to the clients of an unserved address.
+    fn other_entrance(&self, state: &State, ip: &FloatingIpName) -> Option<String> {
+        let spec = state.spec.as_ref()?;
+        let mut others = spec.other_entrances(spec.floating_ip(ip)?);
+        let served = others.find(|other| self.served_entrances.contains(&other.name))?;
+        Some(format!("; only clients that reach {} are", address(state, &served.name)))
     }
 
     /// Words one of the problems.

@@ -128,7 +128,7 @@ impl Journal<'_> {
         let seen = self.view.fresh_report(self.operation.target);
         let held = seen.and_then(|report| report.floating_ips.get(&self.ip.name)).and_then(|view| view.held);
         let target = self.view.name(self.operation.target);
-        let routed = self.ip.provider.is_routed();
+        let routed = self.ip.provider.needs_calls();
         let limit = observe_limit(self.view, routed);
         self.settle(Step::Observe, Some(Step::Announce), limit, || {
             if held != self.operation.token {
@@ -159,6 +159,9 @@ impl Journal<'_> {
         self.settle(Step::Verify, None, self.view.timing.verify_timeout(), || {
             let can_look = |node: &NodeSpec| grade::can_probe(self.view, self.ip, node);
             match Outside::of(self.view, self.ip).verifier() {
+                None if self.view.state.closure(&self.ip.name).is_some() => {
+                    Ok("it is closed, so no node probes it".to_owned())
+                }
                 Some(node) => Ok(format!("{} reached the address and saw the new token", node.name)),
                 None if !self.view.spec.nodes.iter().any(can_look) => Ok(
                     "the provider says so; every node has the address itself, and none can look from outside"

@@ -116,6 +116,9 @@ fn matching_nodes<'a>(
     request: &MoveRequest,
     owner: Option<&Owner>,
 ) -> Result<Vec<&'a NodeSpec>, OperatorRefusal> {
+    if ip.is_fixed() {
+        return Err(OperatorRefusal::Fixed(ip.name.clone()));
+    }
     let sites = view.spec.owner_sites(ip);
     let owner = owner.map(|owner| owner.node);
     let ranked = placement::ranked(view, ip, Preference { last: owner, ..Preference::default() });

@@ -224,9 +224,7 @@ fn reload_deadline(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Optio
 
 /// Whether every node that may own the address has reported or is known to have exited.
 fn all_candidates_reported(view: &View<'_>, ip: &FloatingIpSpec) -> bool {
-    let sites = view.spec.owner_sites(ip);
-    let mut nodes = view.spec.nodes.iter().filter(|node| node.kind.may_own() && sites.contains(&&node.site));
-    nodes.all(|node| view.fresh_report(node.id).is_some() || view.has_ended(node.id))
+    view.spec.candidates(ip).all(|node| view.fresh_report(node.id).is_some() || view.has_ended(node.id))
 }
 
 /// Returns the reason to move the address. Otherwise returns the time at which one may arise without new input.
@@ -293,10 +291,7 @@ pub(crate) fn unattached_limit(view: &View<'_>) -> Duration {
 
 fn owner_ineligible(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
     let name = view.name(owner.node);
-    let node = view.node(owner.node);
-    let eligible =
-        node.is_some_and(|node| node.kind.may_own() && view.spec.owner_sites(ip).contains(&&node.site));
-    if !eligible {
+    if !view.spec.is_candidate(ip, owner.node) {
         let line = format!("the specification does not let {name} own the address");
         return Some(Cause::served(Reason::OwnerIneligible, line));
     }
@@ -380,7 +375,8 @@ pub(crate) fn ranked<'a>(
             id: node.id,
         })
     };
-    let owners = view.spec.nodes.iter().filter(|node| node.kind.may_own());
+    let is_named = |node: &NodeSpec| ip.node.as_ref().is_none_or(|name| *name == node.name);
+    let owners = view.spec.nodes.iter().filter(|node| node.kind.may_own() && is_named(node));
     let mut ranked: Vec<_> = owners.filter_map(|node| Some((rank(node)?, node))).collect();
     ranked.sort_by_key(|(rank, _)| *rank);
     ranked.into_iter().map(|(_, node)| node).collect()

@@ -131,7 +131,7 @@ pub(crate) fn unable<'a>(
 /// address is not routed.
 pub(crate) fn no_caller_reason(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
     let is_reached = |(node, seen): (_, RoutingView)| seen.is_current() || !is_unable(view, &ip.name, node);
-    if !ip.provider.is_routed() || routing_reports(view, &ip.name).any(is_reached) {
+    if !ip.provider.needs_calls() || routing_reports(view, &ip.name).any(is_reached) {
         return None;
     }
     let why: Vec<_> =
@@ -146,7 +146,7 @@ pub(crate) fn no_caller_reason(view: &View<'_>, ip: &FloatingIpSpec) -> Option<S
 
 /// Returns the reason why a move requested now would fail at the provider, or `None` if some node's credentials work.
 pub(crate) fn unmovable(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
-    if !ip.provider.is_routed() {
+    if !ip.provider.needs_calls() {
         return None;
     }
     let mut able =
@@ -162,7 +162,7 @@ pub(crate) fn unmovable(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> 
 
 /// Returns the reason why an address is not yet routed to its committed owner, if that is the case.
 pub(crate) fn pending(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
-    let owner = view.owner(&ip.name).filter(|_| ip.provider.is_routed())?;
+    let owner = view.owner(&ip.name).filter(|_| ip.provider.needs_calls())?;
     let routed = match route(view, &ip.name) {
         Route::To(node) if node == owner.node => return None,
         Route::To(node) => format!("the provider routes it to {}", view.name(node)),
@@ -196,14 +196,14 @@ pub(crate) fn route(view: &View<'_>, ip: &FloatingIpName) -> Route {
 
 /// Returns the node that gets the packets of an address. That is the former owner while a provider still routes them there.
 pub(crate) fn receiver(view: &View<'_>, ip: &FloatingIpSpec) -> Option<NodeId> {
-    let routed = ip.provider.is_routed().then(|| newest(view, &ip.name)?.to).flatten();
+    let routed = ip.provider.needs_calls().then(|| newest(view, &ip.name)?.to).flatten();
     routed.or_else(|| Some(view.owner(&ip.name)?.node))
 }
 
 /// Returns the summary of all reports about providers.
 pub(crate) fn digest(view: &View<'_>) -> ProviderDigest {
     let mut digest = ProviderDigest::default();
-    for ip in view.spec.floating_ips.iter().filter(|ip| ip.provider.is_routed()) {
+    for ip in view.spec.floating_ips.iter().filter(|ip| ip.provider.needs_calls()) {
         let Some(seen) = newest(view, &ip.name) else { continue };
         if let (true, Route::To(node)) = (seen.is_current(), route(view, &ip.name)) {
             digest.routes.insert(ip.name.clone(), node);

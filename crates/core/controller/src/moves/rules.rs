@@ -224,7 +224,7 @@ fn provider_ready(view: &View<'_>, ip: &FloatingIpSpec, urgency: MoveUrgency) ->
             (true, format!("{why}; allowed because the address is currently unserved"))
         }
         Some(why) => (false, why),
-        None if ip.provider.is_routed() => {
+        None if ip.provider.needs_calls() => {
             (true, format!("{} responds and can move the address", ip.provider.as_str()))
         }
         None => (true, "no provider is needed to move it".to_owned()),

@@ -72,6 +72,8 @@ pub(crate) struct Cluster {
     pub(crate) wall_ahead: u64,
     /// Upstreams that every node reports as unhealthy.
     pub(crate) sick: BTreeSet<String>,
+    /// Nodes that reach no upstream of another site.
+    pub(crate) cut_off: BTreeSet<NodeId>,
     /// Whether unhealthy upstreams accept connections.
     pub(crate) site_reachable: bool,
     /// Number of tunnels on each node.
@@ -167,6 +169,7 @@ impl Cluster {
             core: InMemoryCluster::new(spec, WallTime(WALL).plus(now)),
             wall_ahead: 0,
             sick: BTreeSet::new(),
+            cut_off: BTreeSet::new(),
             site_reachable: false,
             tunnels: 0,
             silent: BTreeSet::new(),
@@ -361,7 +364,8 @@ impl Cluster {
         if spec.node(node).unwrap().kind.serves() {
             let view = |upstream: &twinsite_model::spec::UpstreamSpec| UpstreamView {
                 upstream: upstream.name.clone(),
-                healthy: !self.sick.contains(upstream.name.as_str()),
+                healthy: !self.sick.contains(upstream.name.as_str())
+                    && (!self.cut_off.contains(&node) || upstream.site == spec.node(node).unwrap().site),
                 detail: "probed".to_owned(),
                 age: Duration::ZERO,
             };
@@ -372,7 +376,7 @@ impl Cluster {
             let why = || "it has no certificate for clients".to_owned();
             let seen = report.floating_ips.entry(ip.clone()).or_default();
             seen.unable = self.expired.contains(&node).then(why);
-            if spec.floating_ip(ip).is_some_and(|ip| ip.provider.is_routed()) {
+            if spec.floating_ip(ip).is_some_and(|ip| ip.provider.needs_calls()) {
                 self.provider.observe(node, entry, seen);
             }
             if owner.node == node {

@@ -8,6 +8,7 @@ mod availability;
 mod clock;
 mod cluster;
 mod drills;
+mod entrances;
 mod explanations;
 mod format;
 mod leader_change;

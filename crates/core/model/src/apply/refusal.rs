@@ -197,6 +197,9 @@ pub enum Refusal {
         "a trial cannot add a node, or change its vote or `peer` address, because undoing needs the quorum: apply that change without a trial"
     )]
     TrialChangesMembers,
+    /// Only a second entrance can close.
+    #[error("`{0}` must stay open: it joins no other address, or only it serves clients with IPv4")]
+    EntranceMustStayOpen(FloatingIpName),
     /// The resulting specification is invalid.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
     SpecInvalid(Vec<Finding>),

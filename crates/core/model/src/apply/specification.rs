@@ -192,6 +192,7 @@ impl State {
         }
         self.prune_acme(&spec);
         self.end_outages_of_removed(&spec);
+        self.drop_forbidden_closures(&spec);
     }
 
     /// Rejects unsafe changes to floating IPs. The journal identifies an address by its name. After a rename

@@ -116,6 +116,14 @@ pub(super) fn write(command: &Command) -> Wire {
             spec: Some(spec::write(spec)),
             duration_ns: write_nanos(*duration),
         }),
+        Command::CloseEntrance { ip, why, is_manual } => Wire::CloseEntrance(wire::CloseEntrance {
+            ip: write_name(ip),
+            why: why.clone(),
+            is_manual: *is_manual,
+        }),
+        Command::OpenEntrance { ip, why } => {
+            Wire::OpenEntrance(wire::OpenEntrance { ip: write_name(ip), why: why.clone() })
+        }
         Command::EndTrial { trial, failure } => {
             Wire::EndTrial(wire::EndTrial { trial: trial.0, failure: failure.clone() })
         }
@@ -261,6 +269,10 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
             spec: spec::read(&required(c.spec, "spec")?)?,
             duration: read_nanos(c.duration_ns),
         },
+        Wire::CloseEntrance(c) => {
+            Command::CloseEntrance { ip: read_name(c.ip, "ip")?, why: c.why, is_manual: c.is_manual }
+        }
+        Wire::OpenEntrance(c) => Command::OpenEntrance { ip: read_name(c.ip, "ip")?, why: c.why },
         Wire::EndTrial(c) => Command::EndTrial { trial: Revision(c.trial), failure: c.failure },
         Wire::ResetBreaker(wire::ResetBreaker {}) => Command::ResetBreaker,
         Wire::RaiseGeneration(c) => {

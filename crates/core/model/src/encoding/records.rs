@@ -3,6 +3,7 @@
 use super::fields::{WireEnum, read_name, write_name};
 use super::{DecodeError, wire};
 use crate::ids::Revision;
+use crate::state::closure::Closure;
 use crate::state::outage::Outage;
 use crate::state::trial::{Trial, TrialOutcome};
 use crate::time::WallTime;
@@ -45,4 +46,19 @@ pub(super) fn read_trial(trial: wire::SnapshotTrial) -> Result<Trial, DecodeErro
         outcome: TrialOutcome::read(trial.outcome)?,
         failure: trial.failure,
     })
+}
+
+pub(super) fn write_closure(closure: &Closure) -> wire::SnapshotClosure {
+    wire::SnapshotClosure {
+        since_ms: closure.since.0,
+        ended_ms: closure.ended.map(|ended| ended.0),
+        why: closure.why.clone(),
+        is_manual: closure.is_manual,
+        repeats: closure.repeats,
+    }
+}
+
+pub(super) fn read_closure(closure: wire::SnapshotClosure) -> Closure {
+    let wire::SnapshotClosure { since_ms, ended_ms, why, is_manual, repeats } = closure;
+    Closure { since: WallTime(since_ms), ended: ended_ms.map(WallTime), why, is_manual, repeats }
 }

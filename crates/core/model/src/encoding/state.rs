@@ -137,6 +137,9 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
     if format < Format::EXCLUSIONS && (has_outages || state.trial.is_some()) {
         return Err(DecodeError::invalid("outages", "this format has neither outages nor trials"));
     }
+    if format < Format::EXCLUSIONS && state.floating_ips.iter().any(|ip| ip.closure.is_some()) {
+        return Err(DecodeError::invalid("closure", "this format has no second entrances"));
+    }
     let outages = state.outages.into_iter().map(records::read_outage).collect::<Result<_, _>>()?;
     let written = state.spec.as_ref().map(spec::read).transpose()?;
     let pins = table(state.pins, "pins", read_pin)?.into();
@@ -292,6 +295,7 @@ fn write_floating_ip((ip, entry): (&FloatingIpName, &FloatingIpState)) -> wire::
         errands: entry.last_call.0,
         errand: entry.call.as_ref().map(provider_call::write),
         failed_owners: write_failed_owners(&entry.failed_owners),
+        closure: entry.closure.as_ref().map(records::write_closure),
     }
 }
 
@@ -335,6 +339,7 @@ fn read_floating_ip(
         last_call: ProviderCallId(entry.errands),
         call: entry.errand.map(provider_call::read).transpose()?,
         failed_owners: entry.failed_owners.map(read_failed_owners).transpose()?.unwrap_or_default(),
+        closure: entry.closure.map(records::read_closure),
     };
     Ok((read_name(entry.ip, "ip")?, state))
 }

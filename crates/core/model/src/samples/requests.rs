@@ -8,6 +8,7 @@ use crate::operation::{OperationKind, Reason};
 use crate::request::{CallDigest, Precondition, RequestId, StateObject};
 use crate::spec::AnnounceMode;
 use crate::state::State;
+use crate::state::closure::Closure;
 use crate::state::outage::{Outage, OutageLog};
 use crate::state::trial::{Trial, TrialOutcome};
 use crate::time::WallTime;
@@ -123,15 +124,33 @@ pub(crate) fn state_with_outages() -> State {
         failure: "no upstream is healthy".to_owned(),
     };
     let outages = OutageLog { since: WallTime(500), entries: Arc::new(outages().into()) };
-    State { outages, trial: Some(trial), ..state_with_exposed_account() }
+    let mut state = State { outages, trial: Some(trial), ..state_with_exposed_account() };
+    let why = "sbg-1 reaches no instance at gra".to_owned();
+    let closure =
+        Closure { since: WallTime(700), ended: Some(WallTime(900)), why, is_manual: true, repeats: 2 };
+    state.floating_ips[&spec().floating_ips[0].name].closure = Some(closure);
+    state
 }
 
-/// The commands for outages and trials.
-pub(crate) fn commands_of_format_17() -> [(&'static str, Command); 3] {
+fn spec_with_entrance() -> crate::ClusterSpec {
+    let mut spec = spec();
+    let (first, node) = (spec.floating_ips[0].name.clone(), spec.nodes[0].name.clone());
+    let second = &mut spec.floating_ips[1];
+    (second.joins, second.node, second.provider) =
+        (Some(first), Some(node), crate::spec::ProviderKind::Fixed);
+    spec
+}
+
+/// The commands for outages, trials and second entrances.
+pub(crate) fn commands_of_format_17() -> [(&'static str, Command); 6] {
     let failure = Some("no upstream is healthy".to_owned());
+    let (ip, why) = (spec().floating_ips[0].name.clone(), "maintenance".to_owned());
     [
         ("record-outages", Command::RecordOutages { outages: outages() }),
         ("try-spec", Command::TrySpec { spec: Arc::new(spec()), duration: Duration::from_mins(2) }),
+        ("close-entrance", Command::CloseEntrance { ip: ip.clone(), why: why.clone(), is_manual: true }),
+        ("apply-entrance", Command::ApplySpec { spec: Arc::new(spec_with_entrance()) }),
+        ("open-entrance", Command::OpenEntrance { ip, why }),
         ("end-trial", Command::EndTrial { trial: Revision(40), failure }),
     ]
 }

@@ -2,7 +2,7 @@
 
 use super::values::cidr::Cidr;
 use super::values::duration::HumanDuration;
-use crate::ids::{FloatingIpName, InterfaceName, SiteName};
+use crate::ids::{FloatingIpName, InterfaceName, NodeName, SiteName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
@@ -24,15 +24,19 @@ pub enum ProviderKind {
     HetznerRobot,
     /// An address that another provider routes to one server at a time. A program supplied by the operator moves it.
     Exec,
+    /// The own address of one host, which never moves. It is a second entrance, so it needs `joins` and `node`.
+    Fixed,
 }
 
 impl ProviderKind {
-    /// Whether a provider routes the address to one node, so that a move needs a provider call.
+    /// Whether the network brings the address's packets to one host only. Each candidate then serves without a lease.
     pub const fn is_routed(self) -> bool {
-        match self {
-            Self::Loopback | Self::Netlink => false,
-            Self::Ovh | Self::HetznerRobot | Self::Exec => true,
-        }
+        !matches!(self, Self::Loopback | Self::Netlink)
+    }
+
+    /// Whether a move needs a provider call.
+    pub const fn needs_calls(self) -> bool {
+        matches!(self, Self::Ovh | Self::HetznerRobot | Self::Exec)
     }
 
     /// Returns the name used in output, logs and files.
@@ -74,7 +78,14 @@ pub struct FloatingIpSpec {
     pub name: FloatingIpName,
     /// The address.
     pub address: IpAddr,
-    /// The TCP ports on which the owner proxies HTTP.
+    /// An earlier floating IP to which this address is a second entrance. Both lead to the instances at that one's site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub joins: Option<FloatingIpName>,
+    /// For `fixed`: the node whose host has the address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeName>,
+    /// The TCP ports on which the owner proxies HTTP. Required, except with `joins`: a second entrance has the ports of the first.
+    #[serde(default)]
     pub ports: Vec<u16>,
     /// The subset of `ports` that uses TLS.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -130,12 +141,19 @@ impl FloatingIpSpec {
 
     /// Returns the owner's effective behaviour while it cannot confirm a quorum.
     pub fn on_quorum_unknown(&self) -> OnQuorumUnknown {
-        self.on_quorum_unknown.unwrap_or(match self.provider {
-            ProviderKind::Loopback | ProviderKind::Netlink => OnQuorumUnknown::Stop,
-            ProviderKind::Ovh | ProviderKind::HetznerRobot | ProviderKind::Exec => {
-                OnQuorumUnknown::ServeFrozen
-            }
-        })
+        let usual =
+            if self.provider.is_routed() { OnQuorumUnknown::ServeFrozen } else { OnQuorumUnknown::Stop };
+        self.on_quorum_unknown.unwrap_or(usual)
+    }
+
+    /// Whether it is a host's own address, which never moves.
+    pub fn is_fixed(&self) -> bool {
+        self.provider == ProviderKind::Fixed
+    }
+
+    /// Whether it uses a setting of [`Format::EXCLUSIONS`](crate::format::Format::EXCLUSIONS).
+    pub(super) fn is_of_format_17(&self) -> bool {
+        self.joins.is_some() || self.node.is_some() || self.is_fixed()
     }
 
     /// Whether it uses a setting of [`Format::FOUNDING`](crate::format::Format::FOUNDING).

@@ -73,7 +73,7 @@ pub fn successor_from_toml(text: &str, former: Option<&ClusterSpec>) -> Result<C
 pub fn stored_from_toml(text: &str) -> Result<ClusterSpec, SpecError> {
     check_length(text.len())?;
     check_preview(&parse_toml(text).map_err(SpecError::Syntax)?)?;
-    parse_toml(text).map_err(|mut diagnostic| {
+    parse_toml(text).map(ClusterSpec::with_inherited_ports).map_err(|mut diagnostic| {
         if diagnostic.key.as_ref().is_some_and(|key| key.ends_with(".announced_ip")) {
             diagnostic.message += "; a host name belongs in `announced_name` beside it";
         }
@@ -95,7 +95,7 @@ pub fn successor_from_json(text: &[u8], former: Option<&ClusterSpec>) -> Result<
 pub fn stored_from_json(text: &[u8]) -> Result<ClusterSpec, SpecError> {
     check_length(text.len())?;
     check_preview(&serde_json::from_slice(text).map_err(SpecError::syntax)?)?;
-    serde_json::from_slice(text).map_err(SpecError::syntax)
+    serde_json::from_slice(text).map(ClusterSpec::with_inherited_ports).map_err(SpecError::syntax)
 }
 
 /// Writes a specification as TOML. Fails for numbers that TOML cannot hold (above 2^63 - 1).

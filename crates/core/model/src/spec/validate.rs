@@ -4,6 +4,7 @@ mod acme;
 mod basic_auth;
 mod certificates;
 mod conditions;
+mod entrances;
 mod error_pages;
 pub(crate) mod findings;
 mod floating_ips;
@@ -41,6 +42,7 @@ pub fn check(spec: &ClusterSpec) -> Vec<Finding> {
     nodes::check(spec, &mut findings);
     upstreams::check(spec, &mut findings);
     floating_ips::check(spec, &mut findings);
+    entrances::check(spec, &mut findings);
     certificates::check(spec, &mut findings);
     acme::check(spec, &mut findings);
     media::check(spec, &mut findings);
@@ -74,6 +76,7 @@ pub fn warnings(spec: &ClusterSpec) -> Vec<Finding> {
     sites::warn(spec, &mut findings);
     nodes::warn(spec, &mut findings);
     floating_ips::warn(spec, &mut findings);
+    entrances::warn(spec, &mut findings);
     certificates::warn(spec, &mut findings);
     acme::warn(spec, &mut findings);
     upstreams::warn(spec, &mut findings);

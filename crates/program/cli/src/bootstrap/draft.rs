@@ -60,6 +60,8 @@ pub(crate) struct SpecDraft {
 #[derive(Debug, Clone)]
 pub(crate) struct FloatingIpDraft {
     pub address: IpAddr,
+    /// The address of a second entrance.
+    pub second: Option<IpAddr>,
     /// Provider that moves the address.
     pub provider: ProviderKind,
     /// Network interface for the address.
@@ -71,6 +73,9 @@ pub(crate) struct FloatingIpDraft {
 /// Why the specification cannot be generated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DraftError {
+    /// A second entrance has no site.
+    #[error("--second-address belongs to the second site; add another --site")]
+    NoSecondSite,
     /// An option names an unknown site.
     #[error("--{option} {site}=...: there is no --site {site}")]
     UnknownSite {
@@ -161,6 +166,9 @@ impl SpecDraft {
     }
 
     fn check_floating(&self, floating: &FloatingIpDraft) -> Result<(), DraftError> {
+        if floating.second.is_some() && self.sites.len() < 2 {
+            return Err(DraftError::NoSecondSite);
+        }
         if !floating.provider.is_routed() {
             return floating.interface.as_ref().map(|_| ()).ok_or(DraftError::NoInterface);
         }
@@ -260,7 +268,23 @@ impl SpecDraft {
              sites = [{}]\n",
             provider.as_str(),
             sites.join(", ")
-        )
+        )?;
+        let (Some(second), Some(standby)) = (floating.second, self.sites.get(1)) else { return Ok(()) };
+        write!(
+            text,
+            "\n# A second entrance to the same service. Clients take it while the first is silent.\n\
+             [[floating_ip]]\nname = \"second\"\njoins = \"public\"\naddress = \"{second}\"\n"
+        )?;
+        if second.is_ipv6() || !provider.is_routed() {
+            return writeln!(
+                text,
+                "provider = \"fixed\"\nnode = \"{}-1\"      # its host has this address",
+                standby.site
+            );
+        }
+        let sites: Vec<_> = sites.iter().cycle().skip(1).take(sites.len()).cloned().collect();
+        let (provider, sites) = (provider.as_str(), sites.join(", "));
+        writeln!(text, "provider = \"{provider}\"\ninterface = \"{interface}\"\nsites = [{sites}]")
     }
 }
 
@@ -293,6 +317,7 @@ mod tests {
             instances: vec![group("gra=10.1.0.1:3443"), group("sbg=10.2.0.1:3443,10.2.0.2:3443")],
             announced: vec![group("gra=192.0.2.10"), group("sbg=198.51.100.10")],
             floating: Some(FloatingIpDraft {
+                second: None,
                 address: "203.0.113.10".parse().unwrap(),
                 provider: ProviderKind::Netlink,
                 interface: Some("eth0".parse().unwrap()),
@@ -326,6 +351,13 @@ mod tests {
         let servers = vec![group("gra=ns1.example,ns2.example"), group("sbg=ns3.example,ns4.example")];
         let floating = draft().floating.unwrap();
         let routed = FloatingIpDraft { provider: ProviderKind::Ovh, interface: None, servers, ..floating };
+        for (second, provider) in [("2001:db8::2", ProviderKind::Fixed), ("198.51.100.2", ProviderKind::Ovh)]
+        {
+            let floating = Some(FloatingIpDraft { second: second.parse().ok(), ..routed.clone() });
+            let spec = spec::from_toml(&SpecDraft { floating, ..draft() }.to_toml().unwrap()).unwrap();
+            let second = &spec.floating_ips[1];
+            assert_eq!((second.provider, spec.owner_sites(second)[0].as_str()), (provider, "sbg"));
+        }
         let routed = SpecDraft { floating: Some(routed), ..draft() };
         let spec = spec::from_toml(&routed.to_toml().unwrap()).unwrap();
         assert_eq!(spec.nodes[3].provider_server.as_ref().unwrap().to_string(), "ns4.example");

@@ -103,6 +103,15 @@ pub struct SwitchoverArguments {
     /// Make the present clients reconnect too, instead of keeping their connections at the former host
     #[arg(long)]
     pub close: bool,
+    /// Empty the other sites for maintenance: move their clients, every address and the primary Redis, and close their fixed entrances
+    #[arg(long, requires = "to", conflicts_with_all = ["ip", "plan", "no_wait"])]
+    pub empty: bool,
+    /// With --empty: time to wait for meetings to end before moving them
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "10m", requires = "empty")]
+    pub within: HumanDuration,
+    /// Undo --empty: open every entrance and upstream, and move each address to its preferred site
+    #[arg(long = "return", conflicts_with_all = ["ip", "to", "plan", "no_wait", "empty"])]
+    pub returns: bool,
 }
 
 /// `abort`.

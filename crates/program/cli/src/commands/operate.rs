@@ -10,3 +10,4 @@ pub(crate) mod sessions;
 pub(crate) mod sessions_arguments;
 mod sessions_move;
 pub(crate) mod upstreams;
+pub(crate) mod whole_sites;

@@ -152,7 +152,9 @@ until its connections have ended. If this program fails to start, the former one
   twinsite switchover --to sbg --plan
   twinsite switchover --to sbg
   twinsite switchover --to sbg --close
-  twinsite switchover --to gra-2 --no-wait")]
+  twinsite switchover --to gra-2 --no-wait
+  twinsite switchover --to sbg --empty --within 2h
+  twinsite switchover --return")]
     Switchover(SwitchoverArguments),
     /// Move a floating IP away from an unhealthy owner
     #[command(after_help = "Examples:

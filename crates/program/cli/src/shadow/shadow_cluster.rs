@@ -126,7 +126,7 @@ impl ShadowCluster {
 
     fn is_routed(&self, ip: &FloatingIpName) -> bool {
         let named = self.cluster.state.spec.as_ref().and_then(|spec| spec.floating_ip(ip));
-        named.is_some_and(|ip| ip.provider.is_routed())
+        named.is_some_and(|ip| ip.provider.needs_calls())
     }
 
     /// Updates the leadership. A leader steps down if it loses its quorum or its host; a successor needs one

@@ -18,6 +18,10 @@ pub(crate) struct AddressSummary {
     /// Whether the external probes reach the owner.
     pub served: Fact,
     pub failover: Fact,
+    /// The floating IP to which it is a second entrance.
+    pub joins: Option<String>,
+    /// Whether it is a host's own address, which never moves.
+    pub is_fixed: bool,
     /// Whether a failover by an operator has a target.
     pub has_able_standby: bool,
     /// The share of the last 30 days in which the address was served.
@@ -36,6 +40,8 @@ pub(super) fn summaries(view: &ClusterView<'_>, now_ms: u64) -> Vec<AddressSumma
         owner: owner(view, ip, now_ms),
         served: served(view, ip),
         failover: failover(view, ip),
+        joins: (!ip.joins.is_empty()).then(|| ip.joins.clone()),
+        is_fixed: ip.fixed,
         has_able_standby: view.has_able_standby(ip),
         availability: ip.availability.as_ref().map(v1::Availability::text),
         moving: ip.operation.as_ref().map(|operation| operation.target_name.clone()),
@@ -56,6 +62,9 @@ fn owner(view: &ClusterView<'_>, ip: &v1::FloatingIpState, now_ms: u64) -> Fact 
 }
 
 fn served(view: &ClusterView<'_>, ip: &v1::FloatingIpState) -> Fact {
+    if let Some(closure) = &ip.closure {
+        return Severity::Warning.of(format!("Closed: {}", closure.why));
+    }
     if view.leader.is_none() {
         return if view.problems().iter().any(|problem| problem.unserved.contains(&ip.name)) {
             Severity::Critical.of("No: there is no quorum")
@@ -100,6 +109,12 @@ fn served(view: &ClusterView<'_>, ip: &v1::FloatingIpState) -> Fact {
 }
 
 fn failover(view: &ClusterView<'_>, ip: &v1::FloatingIpState) -> Fact {
+    if let Some(site) = view.shared_site(ip) {
+        return Severity::Warning.of(format!("Both entrances are at {site}, so its loss takes both"));
+    }
+    if ip.fixed {
+        return Severity::Good.of(format!("It never moves; its clients can take {}", ip.joins));
+    }
     if !view.newest.has_quorum {
         return Severity::Critical.of("Not possible without a quorum");
     }

@@ -57,6 +57,8 @@ impl Layout {
                 sites: self.serving_sites().cloned().collect(),
                 failback: twinsite_model::spec::Failback::Manual,
                 probe_target: None,
+                joins: None,
+                node: None,
                 on_quorum_unknown: None,
             }],
             certificates: self.https.as_deref().map(certificate).into_iter().collect(),

@@ -1,6 +1,7 @@
 //! Injection and repair of faults.
 
 mod disaster;
+pub(crate) mod entrances;
 pub(crate) mod founding;
 pub(crate) mod kinds;
 pub(crate) mod maintenance;

@@ -5,7 +5,11 @@ use crate::violation::Violation;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// All event counters. Each must be non-zero over two hundred seeds.
-pub(super) const COUNTED: [&str; 134] = [
+pub(super) const COUNTED: [&str; 138] = [
+    "entrances that closed in a cut",
+    "entrances that opened after a repair",
+    "entrances that opened when the first was lost",
+    "faults that closed no entrance",
     "faults in the drain of a handover",
     "faults in the fence of a handover",
     "faults while a handover is observed",

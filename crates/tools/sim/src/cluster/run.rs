@@ -1,6 +1,6 @@
 //! Executes one run.
 
-use super::faults::{founding, maintenance};
+use super::faults::{entrances, founding, maintenance};
 use super::report::{Run, SeedReport};
 use super::run_seed::SimulationRun;
 use super::seeded_bug::SeededBug;
@@ -39,18 +39,21 @@ impl Run {
         } else {
             None
         });
-        let incarnation =
-            || match self.inside(|| founding::execute(self).or_else(|| maintenance::execute(self))) {
-                // A seeded bug that has a short run can appear only there.
-                Some(short) if short.violation.is_some() || self.mistake.is_some() => short,
-                short => {
-                    let mut report = self.inside(|| SimulationRun::begin(self).run());
-                    for (what, times) in short.into_iter().flat_map(|short| short.counts) {
-                        *report.counts.entry(what).or_default() += times;
-                    }
-                    report
+        let incarnation = || match self.inside(|| {
+            founding::execute(self)
+                .or_else(|| maintenance::execute(self))
+                .or_else(|| entrances::execute(self))
+        }) {
+            // A seeded bug that has a short run can appear only there.
+            Some(short) if short.violation.is_some() || self.mistake.is_some() => short,
+            short => {
+                let mut report = self.inside(|| SimulationRun::begin(self).run());
+                for (what, times) in short.into_iter().flat_map(|short| short.counts) {
+                    *report.counts.entry(what).or_default() += times;
                 }
-            };
+                report
+            }
+        };
         catch_unwind(AssertUnwindSafe(incarnation)).unwrap_or_else(|panic| {
             let message = panic.downcast_ref::<&str>().map(ToString::to_string);
             let message = message.or_else(|| panic.downcast_ref::<String>().cloned());

@@ -103,7 +103,7 @@ impl SimulationRun {
         plan.disk.loses_votes = mistake == Some(SeededBug::VoteNotKept);
         plan.disk.guesses = mistake == Some(SeededBug::DamageIsGuessedAt);
         let net = Net::new(plan.network_conditions);
-        let routed = plan.spec.floating_ips.iter().filter(|ip| ip.provider.is_routed());
+        let routed = plan.spec.floating_ips.iter().filter(|ip| ip.provider.needs_calls());
         let provider = SimProvider::new(plan.behaviour, routed.map(|ip| ip.name.clone()));
         let sight = ProbeModel::new(&plan.spec, provider.clone());
         let known: BTreeSet<_> = plan.spec.nodes.iter().map(|node| node.id).collect();
@@ -486,7 +486,7 @@ impl SimulationRun {
     }
 
     /// Restarts nodes that have stopped, for example because of a full disk.
-    fn supervise(&mut self) {
+    pub(super) fn supervise(&mut self) {
         for node in 0..self.nodes.len() {
             if let Some(why) = self.nodes[node].broken() {
                 let id = self.nodes[node].id;

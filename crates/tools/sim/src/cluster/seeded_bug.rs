@@ -71,6 +71,18 @@ impl SeededBug {
         )
     }
 
+    /// Whether the bug can only appear with a second entrance.
+    pub(super) const fn is_about_entrances(self) -> bool {
+        matches!(
+            self,
+            Self::Rule(
+                DisabledRule::EntrancesApart
+                    | DisabledRule::EntranceNeverCloses
+                    | DisabledRule::EntranceStaysClosed
+            )
+        )
+    }
+
     /// Whether the bug can only appear with provider calls.
     pub(super) const fn is_about_provider_calls(self) -> bool {
         matches!(

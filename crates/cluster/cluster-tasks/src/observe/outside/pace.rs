@@ -28,7 +28,7 @@ impl ProbePace {
     pub(super) fn of(spec: &ClusterSpec) -> Self {
         let pace = Self::of_lease(spec.timing().lease);
         // Only a regular probe notices that a provider has completed a route, so routed addresses keep the full pace.
-        let has_routed = spec.floating_ips.iter().any(|ip| ip.provider.is_routed());
+        let has_routed = spec.floating_ips.iter().any(|ip| ip.provider.needs_calls());
         if has_routed { pace } else { pace.shared_by(spec.floating_ips.len()) }
     }
 

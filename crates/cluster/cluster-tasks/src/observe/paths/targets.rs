@@ -1,6 +1,5 @@
 //! Chooses the paths that a node probes for one floating IP.
 
-use crate::address::floating_ip_supervisor::is_candidate;
 use crate::observe::sender::ProbeTarget;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -27,7 +26,7 @@ impl Targets {
         me: NodeId,
         hosts: &BTreeMap<NodeId, Vec<IpAddr>>,
     ) -> Self {
-        let may_own = is_candidate(spec, ip, me);
+        let may_own = spec.is_candidate(ip, me);
         let is_here = owner.is_some_and(|owner| owner.node == me) || (ip.provider.is_routed() && may_own);
         let probe_target = ip.probe_target.and_then(|at| match ip.gateway {
             Some(_) => is_here.then_some(ProbeTarget::HandshakeFrom(ip.address, at)),

@@ -38,6 +38,7 @@ pub const fn consequence(alarm: &Alarm) -> &'static str {
         Alarm::RequestsFail { .. } => "Users get errors, or no response.",
         Alarm::RedisImpaired { .. } => "Logins and other changes of sessions may fail.",
         Alarm::MediaLost { .. } => "Participants on those instances have no audio or video.",
+        Alarm::EntranceClosed { .. } => "Clients must use the first entrance.",
         Alarm::SiteUnhealthy { .. } => "An unhealthy upstream gets no new clients.",
         Alarm::RedisMissing => "Users cannot log in, and requests that need a session fail.",
         Alarm::CertificateNotRenewed { .. } => "Browsers reject the service without a valid certificate.",
@@ -101,6 +102,14 @@ pub fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'sta
         Alarm::MediaLost { ip, upstreams } => (
             format!("Media through {ip} does not reach {} meeting instances", upstreams.len()),
             "The line `media` in `twinsite status` lists them.",
+        ),
+        Alarm::EntranceClosed { ip, why, is_manual } => (
+            format!("The entrance {ip} is closed: {why}"),
+            if *is_manual {
+                "`twinsite switchover --return` opens it."
+            } else {
+                "Check the network between the sites. It opens again by itself."
+            },
         ),
         Alarm::SiteUnhealthy { site } => {
             (format!("No upstream at {site} is healthy"), "`twinsite upstream list` shows the evidence.")

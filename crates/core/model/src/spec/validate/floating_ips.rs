@@ -39,7 +39,7 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
             format!("{} is in the loopback range: other hosts cannot reach it", ip.address),
             "write an address of the network that the hosts share, or `provider = \"loopback\"`",
         ),
-        provider if provider.is_routed() && ip.address.is_loopback() => findings.add(
+        provider if provider.needs_calls() && ip.address.is_loopback() => findings.add(
             key("provider"),
             format!("{} is an address of the loopback range: no provider routes it to a server", ip.address),
             "write the address as the provider lists it, or `provider = \"loopback\"`",
@@ -70,7 +70,7 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
             "write `on_quorum_unknown = \"stop\"`, or remove it",
         );
     }
-    if ip.ports.is_empty() {
+    if ip.ports.is_empty() && ip.joins.is_none() {
         findings.add(key("ports"), "there are none", "write the ports on which the owner proxies HTTP");
     }
     if ip.ports.len() > 64 {
@@ -102,7 +102,7 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
 /// A provider moves a block as a whole, so all its addresses have one owner.
 fn check_block(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
     let Some(block) = ip.block else { return };
-    if !ip.provider.is_routed() {
+    if !ip.provider.needs_calls() {
         let problem =
             format!("only a routing provider can move `{block}`, and `{}` is not one", ip.provider.as_str());
         findings.add(key, problem, "remove it");
@@ -182,9 +182,7 @@ fn check_sites(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mu
             Some(_) => {}
         }
     }
-    let sites = spec.owner_sites(ip);
-    let eligible = spec.nodes.iter().any(|node| node.kind.may_own() && sites.contains(&&node.site));
-    if !eligible {
+    if ip.node.is_none() && spec.candidates(ip).next().is_none() {
         findings.add(
             key,
             "no node may own this address",
@@ -205,9 +203,7 @@ fn on_one_machine(nodes: &[&NodeSpec]) -> bool {
 
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     for (index, ip) in spec.floating_ips.iter().enumerate() {
-        let sites = spec.owner_sites(ip);
-        let owners = spec.nodes.iter().filter(|node| node.kind.may_own() && sites.contains(&&node.site));
-        let owners: Vec<_> = owners.collect();
+        let owners: Vec<_> = spec.candidates(ip).collect();
         if ip.provider == ProviderKind::Loopback && !on_one_machine(&owners) {
             findings.add(
                 key("floating_ip", index, &ip.name, "provider"),
@@ -230,7 +226,7 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
                 "let the instances announce addresses of their own, or make it the hosts' default gateway",
             );
         }
-        if owners.len() == 1 {
+        if owners.len() == 1 && !ip.is_fixed() {
             findings.add(
                 key("floating_ip", index, &ip.name, "sites"),
                 "only one node may own this address: no failover is possible",

@@ -78,7 +78,7 @@ fn check_node(spec: &ClusterSpec, index: usize, node: &NodeSpec, findings: &mut 
         ),
         Some(_) => {}
     }
-    let mut routed = spec.floating_ips.iter().filter(|ip| ip.provider.is_routed());
+    let mut routed = spec.floating_ips.iter().filter(|ip| ip.provider.needs_calls());
     if node.provider_server.is_none()
         && let Some(ip) = routed.find(|ip| spec.candidates(ip).any(|candidate| candidate.id == node.id))
     {

@@ -66,7 +66,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             let place = key("site", index, &site.name, "announce");
             findings.add(place, "`media.enabled` is false", "remove one of the two keys");
         }
-        let may_own = spec.floating_ips.iter().any(|ip| spec.owner_sites(ip).contains(&&site.name));
+        let may_own = spec.first_entrances().any(|ip| spec.owner_sites(ip).contains(&&site.name));
         if site.announce == AnnounceMode::Floating && !site.witness && !may_own {
             findings.add(
                 key("site", index, &site.name, "announce"),

@@ -17,6 +17,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use twinsite_diagnostics::shell_path;
+use twinsite_model::acme::HostNames;
 use twinsite_model::spec::{ClusterSpec, HumanDuration, ProviderKind, ServerName, validate};
 use twinsite_model::{ClusterName, InterfaceName, NodeName, PersonName, Principal, Profile};
 use twinsite_node_config::config::{parse_cluster, read_cluster_text, read_stored_cluster};
@@ -60,6 +61,9 @@ pub struct InitArguments {
     /// Floating IP that clients connect to
     #[arg(long, value_name = "IP")]
     pub floating_ip: Option<IpAddr>,
+    /// Second entrance at the second site, best the IPv6 address of its first host; clients use it while the floating IP moves
+    #[arg(long, value_name = "IP", requires = "floating_ip")]
+    pub second_address: Option<IpAddr>,
     /// Method that moves the floating IP: the owner itself on a shared network, or a provider that routes it
     #[arg(long, value_enum, default_value_t = ProviderArgument::Netlink, requires = "floating_ip")]
     pub provider: ProviderArgument,
@@ -223,6 +227,7 @@ fn refuse_other_name(folder: &ClusterFolder, spec: &ClusterSpec) -> Result<(), C
 fn draft(arguments: &InitArguments) -> SpecDraft {
     let floating = arguments.floating_ip.map(|address| FloatingIpDraft {
         address,
+        second: arguments.second_address,
         provider: match arguments.provider {
             ProviderArgument::Netlink => ProviderKind::Netlink,
             ProviderArgument::Ovh => ProviderKind::Ovh,
@@ -275,6 +280,7 @@ pub(super) fn print_next_steps(
          \x20 twinsite check --config /etc/twinsite/node.toml\n\
          \x20 systemctl enable --now twinsite-guardian twinsite-node\n",
     )?;
+    print_dns_records(spec)?;
     let Some(client) = founded.client.as_deref().map(shell_path) else {
         let folder = shell_path(file.parent().unwrap_or(file));
         return output::line(&format!(
@@ -290,6 +296,26 @@ pub(super) fn print_next_steps(
         ))?;
     }
     Ok(())
+}
+
+/// Prints the records of a service with two entrances. Clients find the second one only through them.
+fn print_dns_records(spec: &ClusterSpec) -> Result<(), CliError> {
+    let certificates = spec.acme_certificates();
+    let mut hosts: Vec<_> = certificates.iter().flat_map(HostNames::iter).collect();
+    if hosts.is_empty() {
+        hosts.push("YOUR-HOST-NAME");
+    }
+    let entrances = spec.floating_ips.iter().filter(|ip| spec.other_entrances(ip).next().is_some());
+    let mut records = Vec::new();
+    for ip in entrances {
+        let kind = if ip.address.is_ipv4() { "A   " } else { "AAAA" };
+        records.extend(hosts.iter().map(|host| format!("  {host}. {kind} {}\n", ip.address)));
+    }
+    if records.is_empty() {
+        Ok(())
+    } else {
+        output::line(&format!("in your DNS zone:\n\n{}", records.concat()))
+    }
 }
 
 /// `twinsite invite`.

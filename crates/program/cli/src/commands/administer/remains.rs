@@ -79,7 +79,7 @@ fn secrets(spec: &ClusterSpec, kind: NodeKind, format: Format) -> Vec<Secret> {
         |or_else| if format >= Format::EXCLUSIONS { "the cluster replaces this itself" } else { or_else };
     let has_acme = kind.serves() && spec.acme.is_some();
     let has_dns = has_acme && spec.acme.as_ref().is_some_and(|acme| acme.dns.is_some());
-    let has_provider = has_dns || spec.floating_ips.iter().any(|ip| ip.provider.is_routed());
+    let has_provider = has_dns || spec.floating_ips.iter().any(|ip| ip.provider.needs_calls());
     let has_redis = !spec.redis.servers.is_empty() || spec.sessions.store != SessionStoreKind::Embedded;
     let has_route_secrets = spec.routes.iter().any(|route| route.basic_auth.is_some());
     let all = [

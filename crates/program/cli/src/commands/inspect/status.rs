@@ -162,6 +162,9 @@ impl<'a> StatusScreen<'a> {
             "name": ip.name,
             "address": ip.address,
             "ports": ip.ports,
+            "joins": (!ip.joins.is_empty()).then_some(&ip.joins),
+            "fixed": ip.fixed,
+            "closure": ip.closure.as_ref().map(|closure| json!({ "since_ms": closure.since_ms, "why": closure.why, "manual": closure.manual })),
             "availability": ip.availability.as_ref().map(problem_text::availability_json),
             "owner": ip.owner.as_ref().map(|owner| json!({
                 "node": owner.node_name,
@@ -316,7 +319,18 @@ impl<'a> StatusScreen<'a> {
                 )
             },
         );
-        let mut text = format!("{} {}\n  agreed     {owner}\n", ip.name, ip.address);
+        let joins =
+            if ip.joins.is_empty() { String::new() } else { format!(", second entrance to {}", ip.joins) };
+        let mut text = format!("{} {}{joins}\n  agreed     {owner}\n", ip.name, ip.address);
+        if let Some(closure) = &ip.closure {
+            let why = twinsite_diagnostics::one_line(&closure.why);
+            return text + &format!("  CLOSED     for {}: {why}\n", format::ago(closure.since_ms));
+        }
+        if let Some(site) = self.view.shared_site(ip) {
+            text.push_str(&format!(
+                "  SAME SITE  both entrances are at {site}, so its loss takes both; `twinsite switchover --return` separates them\n"
+            ));
+        }
         if let Some(outage) = self.view.running_outage(&ip.name) {
             text.push_str(&format!(
                 "  DOWN       since {} ({})\n",
@@ -365,7 +379,7 @@ impl<'a> StatusScreen<'a> {
             let address = if address.is_empty() { "unknown" } else { address };
             format!("{address} at {site} ({count})")
         });
-        if !self.state.without_media {
+        if !self.state.without_media && ip.joins.is_empty() {
             text.push_str(&format!("  announced  {}\n", list(announced.collect(), "nothing")));
         }
         let media = truth.media.iter().map(|probe| {
@@ -388,7 +402,7 @@ impl<'a> StatusScreen<'a> {
         if let Some(operation) = &ip.operation {
             text.push_str(&format!("  MOVING     {}\n", super::events::operation_text(operation)));
         }
-        if let Some(forecast) = self.view.forecast(&ip.name) {
+        if let Some(forecast) = self.view.forecast(&ip.name).filter(|_| !ip.fixed) {
             text.push_str(&if forecast.possible() {
                 let (to, site) = (&forecast.target_name, self.site_suffix(forecast.target));
                 format!("  failover   possible now, to {to}{site}: {}\n", forecast.outages())

@@ -86,23 +86,29 @@ async fn destination(client: &Client, to: Option<&str>) -> Result<Option<To>, Cl
     )))
 }
 
-/// Follows a move until it ends, even if nodes fail meanwhile.
 async fn follow(client: &Client, id: OperationId, json: bool) -> Result<Exit, CliError> {
+    let operation = ended(client, id, !json).await?;
+    if json {
+        output::json(&operation_json(&operation))?;
+    } else {
+        output::line(&operation_text(&operation))?;
+    }
+    Ok(if operation.outcome() == v1::Outcome::Verified { Exit::Done } else { Exit::Refused })
+}
+
+/// Follows a move until it ends, even if nodes fail meanwhile.
+pub(super) async fn ended(
+    client: &Client,
+    id: OperationId,
+    shows_steps: bool,
+) -> Result<v1::Operation, CliError> {
     let deadline = Instant::now() + FOLLOW_MAX;
     let mut printed_steps = 0;
     loop {
         match client.operation(id).await {
-            Ok(operation) if operation.outcome() != v1::Outcome::Unspecified => {
-                if json {
-                    output::json(&operation_json(&operation))?;
-                } else {
-                    output::line(&operation_text(&operation))?;
-                }
-                let good = operation.outcome() == v1::Outcome::Verified;
-                return Ok(if good { Exit::Done } else { Exit::Refused });
-            }
+            Ok(operation) if operation.outcome() != v1::Outcome::Unspecified => return Ok(operation),
             Ok(operation) => {
-                for step in operation.steps.iter().skip(printed_steps).filter(|_| !json) {
+                for step in operation.steps.iter().skip(printed_steps).filter(|_| shows_steps) {
                     anstream::eprintln!("{} ...", format::step(step.step()));
                 }
                 printed_steps = operation.steps.len();

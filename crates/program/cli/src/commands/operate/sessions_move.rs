@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use twinsite_api::{ApiError, Client, v1};
 use twinsite_model::spec::RouteSpec;
-use twinsite_model::{ClusterSpec, UpstreamName};
+use twinsite_model::{ClusterSpec, SiteName, UpstreamName};
 
 /// Polling interval for the list of rooms.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -23,7 +23,7 @@ type RoomKeyBytes = Vec<u8>;
 
 /// Counts of rooms by outcome, and of moved participants.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct EvacuationSummary {
+pub(super) struct EvacuationSummary {
     /// Rooms that ended before the deadline.
     ended: usize,
     /// Moved rooms that participants rejoined.
@@ -31,13 +31,25 @@ struct EvacuationSummary {
     /// Moved rooms that no participant rejoined.
     lost: usize,
     /// Rooms that could not be moved.
-    left: usize,
+    pub(super) left: usize,
     /// Number of participants moved.
     people: u32,
 }
 
 /// Runs `twinsite sessions move`.
 pub(super) async fn run(arguments: &SessionsMoveArguments) -> Result<Exit, CliError> {
+    let outcome = evacuate(arguments).await?;
+    if arguments.client.json {
+        output::json(&outcome.json())?;
+    } else {
+        let text = outcome.text(&arguments.to);
+        output::line(&format!("{text}\nno other site takes new rooms until `twinsite sessions stay`"))?;
+    }
+    Ok(if outcome.left == 0 { Exit::Done } else { Exit::Refused })
+}
+
+/// Drains the instances of the other sites, and moves the rooms that do not end in time.
+pub(super) async fn evacuate(arguments: &SessionsMoveArguments) -> Result<EvacuationSummary, CliError> {
     let client = connect(&arguments.client)?;
     let state = client.state().await?.state.unwrap_or_default();
     let (there, leaving): (Vec<_>, Vec<_>) =
@@ -57,20 +69,19 @@ pub(super) async fn run(arguments: &SessionsMoveArguments) -> Result<Exit, CliEr
     let mut evacuation = Evacuation { client, spec, leaving, targets, progress: ProgressLine::new() };
     let outcome = evacuation.execute(arguments).await?;
     evacuation.progress.end();
-    print_summary(&outcome, arguments)
+    Ok(outcome)
 }
 
-fn print_summary(outcome: &EvacuationSummary, arguments: &SessionsMoveArguments) -> Result<Exit, CliError> {
-    let EvacuationSummary { ended, moved, lost, left, people } = outcome;
-    if arguments.client.json {
-        output::json(
-            &json!({ "ended": ended, "moved": moved, "lost": lost, "left": left, "people_moved": people }),
-        )?;
-    } else {
-        let mut text = format!(
-            "{ended} rooms ended normally; {moved} were moved to {}, with {people} participants",
-            arguments.to
-        );
+impl EvacuationSummary {
+    pub(super) fn json(&self) -> serde_json::Value {
+        let Self { ended, moved, lost, left, people } = self;
+        json!({ "ended": ended, "moved": moved, "lost": lost, "left": left, "people_moved": people })
+    }
+
+    pub(super) fn text(&self, to: &SiteName) -> String {
+        let Self { ended, moved, lost, left, people } = self;
+        let mut text =
+            format!("{ended} rooms ended normally; {moved} were moved to {to}, with {people} participants");
         if *lost > 0 {
             text += &format!(
                 "; in {lost} of the rooms, no participant reconnected within {} s",
@@ -80,9 +91,8 @@ fn print_summary(outcome: &EvacuationSummary, arguments: &SessionsMoveArguments)
         if *left > 0 {
             text += &format!("; {left} COULD NOT BE MOVED: run the command again");
         }
-        output::line(&format!("{text}\nno other site takes new rooms until `twinsite sessions stay`"))?;
+        text
     }
-    Ok(if *left == 0 { Exit::Done } else { Exit::Refused })
 }
 
 /// Whether one route places rooms on both upstreams. Other upstreams may run another component of the service.
@@ -185,7 +195,9 @@ impl Evacuation {
                     outcome.left += 1;
                 }
             }
-            sleep(arguments.pause(rest.len())).await;
+            if number + 1 < rest.len() {
+                sleep(arguments.pause(rest.len())).await;
+            }
         }
         Ok(moved)
     }

@@ -161,6 +161,19 @@ try {
   // Node.js before 16.17 has no such channel.
 }
 
+// --- the short heartbeat -----------------------------------------------------------------------------------------------
+
+// With `shortHeartbeat: true`, a participant leaves a silent entrance after 10 s, and not after 45 s. The server has no
+// setting for this, so the option is added where Socket.IO 2 or 4 starts.
+if (own.shortHeartbeat) {
+  const socketIo = require('socket.io');
+  const server = (socketIo.Server || socketIo).prototype;
+  const attach = server.attach;
+  server.attach = function (target, options) {
+    return attach.call(this, target, { ...options, pingInterval: 2000, pingTimeout: 8000 });
+  };
+}
+
 // --- what the server reads ---------------------------------------------------------------------------------------------
 
 const cookieSecret = own.cookieSecret || process.env.COOKIE_SECRET;

@@ -29,7 +29,7 @@ pub(super) fn render(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Fra
         "The nodes terminate TLS, and use plain HTTP to this instance."
     };
     let site = known.spec.site(&upstream.site);
-    let floating = known.spec.floating_ips.iter().filter(|ip| ip.provider != ProviderKind::Loopback);
+    let floating = known.spec.first_entrances().filter(|ip| ip.provider != ProviderKind::Loopback);
     let values = [
         ("%UPSTREAM%", json!(upstream.name)),
         ("%ANNOUNCED_FILE%", json!(known.announced_file(upstream))),

@@ -104,8 +104,7 @@ fn of_node(known: &RenderInput, node: &NodeSpec) -> Vec<RestrictedPort> {
 fn open_at_node(known: &RenderInput, node: &NodeSpec) -> Result<Vec<String>, CliError> {
     let own = node.http.iter().chain(&node.https).map(SocketAddr::port);
     let floating = known.spec.floating_ips.iter();
-    let floating =
-        floating.filter(|ip| node.kind.may_own() && known.spec.owner_sites(ip).contains(&&node.site));
+    let floating = floating.filter(|ip| known.spec.is_candidate(ip, node.id));
     let floating: Vec<_> = floating.collect();
     let ports = own.chain(floating.iter().flat_map(|ip| ip.ports.iter().copied()));
     let ports: BTreeSet<_> = ports.chain([node.peer.port(), node.api.port()]).collect();

@@ -82,8 +82,6 @@ impl SyncTargets for Successors {
         let Some(ip) = spec.floating_ip(ip).filter(|ip| ip.provider != ProviderKind::Loopback) else {
             return Vec::new();
         };
-        let sites = spec.owner_sites(ip);
-        let may_own = spec.nodes.iter().filter(|node| node.kind.may_own() && sites.contains(&&node.site));
-        may_own.map(|node| node.id).filter(|node| *node != self.me).collect()
+        spec.candidates(ip).map(|node| node.id).filter(|node| *node != self.me).collect()
     }
 }

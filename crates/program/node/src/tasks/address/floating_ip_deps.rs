@@ -125,7 +125,7 @@ pub(crate) fn prepare_address(ip: &FloatingIpSpec, interface: InterfaceName, for
 
 /// Whether the specification lets this node hold the address.
 pub fn may_hold(loaded: &HostConfig, ip: &FloatingIpSpec) -> bool {
-    loaded.me.kind.may_own() && loaded.spec.owner_sites(ip).contains(&&loaded.me.site)
+    loaded.spec.is_candidate(ip, loaded.me.id)
 }
 
 impl GuardianApi for GuardianHandle {

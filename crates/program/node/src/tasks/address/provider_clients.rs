@@ -52,7 +52,7 @@ impl ProviderClients {
     /// Returns the routing API for an address; `None` without credentials, or if no provider routes the address.
     pub fn routing_api(&self, provider: ProviderKind, to: RouteTargets) -> Option<Arc<dyn RoutedApi>> {
         match provider {
-            ProviderKind::Loopback | ProviderKind::Netlink => None,
+            ProviderKind::Loopback | ProviderKind::Netlink | ProviderKind::Fixed => None,
             ProviderKind::Ovh => self.ovh.as_ref().map(|ovh| ovh.route(to)),
             ProviderKind::HetznerRobot => self.hetzner_robot.as_ref().map(|robot| robot.route(to)),
             ProviderKind::Exec => self.exec.as_ref().map(|exec| exec.route(to)),

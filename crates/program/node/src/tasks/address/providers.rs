@@ -52,12 +52,12 @@ impl ProviderCallRunners {
     /// Starts and updates the runners to match the specification.
     pub(crate) fn follow(&mut self, spec: &ClusterSpec, node: &Context) {
         for (name, way) in &self.ways {
-            if spec.floating_ip(name).is_none_or(|ip| !ip.provider.is_routed()) {
+            if spec.floating_ip(name).is_none_or(|ip| !ip.provider.needs_calls()) {
                 way.retarget(None, |_| None);
                 node.provider_statuses.forget(name);
             }
         }
-        for ip in spec.floating_ips.iter().filter(|ip| ip.provider.is_routed()) {
+        for ip in spec.floating_ips.iter().filter(|ip| ip.provider.needs_calls()) {
             let goes = Some((ip.provider, destination(spec, ip)));
             let make = |(provider, to)| self.provider_clients.routing_api(provider, to);
             if let Some(way) = self.ways.get(&ip.name) {

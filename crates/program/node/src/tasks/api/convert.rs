@@ -254,6 +254,7 @@ const fn reason(refusal: &OperatorRefusal) -> ErrorReason {
         OperatorRefusal::Refused(Refusal::UnknownUpstream(_)) => ErrorReason::UnknownUpstream,
         OperatorRefusal::Refused(_)
         | OperatorRefusal::RedisNotReady { .. }
+        | OperatorRefusal::Fixed(_)
         | OperatorRefusal::NotRecovered
         | OperatorRefusal::AttestedNodeHeard(_) => ErrorReason::Refused,
     }

@@ -57,7 +57,7 @@ impl MediaForwarder {
 
     /// Applies a new specification.
     pub(crate) fn configure(&self, spec: &ClusterSpec) {
-        let on_network = || spec.floating_ips.iter().filter(|ip| ip.provider != ProviderKind::Loopback);
+        let on_network = || spec.first_entrances().filter(|ip| ip.provider != ProviderKind::Loopback);
         let may_hold = |ip: &&FloatingIpSpec| {
             self.site.as_ref().is_some_and(|site| spec.owner_sites(ip).contains(&site))
         };
@@ -78,7 +78,7 @@ impl MediaForwarder {
             return self.probes.configure(Vec::new());
         }
         let (plan, mut targets) = (MediaPlan::of(spec).unwrap_or_default(), Vec::new());
-        for ip in spec.floating_ips.iter().filter(|ip| ip.provider != ProviderKind::Loopback) {
+        for ip in spec.first_entrances().filter(|ip| ip.provider != ProviderKind::Loopback) {
             let owner = state.owner(&ip.name).and_then(|owner| spec.node(owner.node));
             let host =
                 owner.filter(|node| spec.site(&node.site).is_some_and(floats)).map(|node| node.peer.ip());

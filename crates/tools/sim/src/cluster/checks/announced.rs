@@ -35,7 +35,7 @@ pub(crate) fn check(
         let detail = format!("{upstream}: {by} writes under {} after {newest}", wanted.token);
         oracle.report(Rule::AnnouncedGrows, now, detail);
     }
-    let Some(ip) = spec.floating_ips.iter().find(|ip| ip.address == wanted.address) else { return };
+    let Some(ip) = spec.first_entrances().find(|ip| ip.address == wanted.address) else { return };
     if provider.routes(&ip.name) {
         let is_there = |node: NodeId| sight.is_at(node, site);
         if !provider.has_routed(
@@ -77,6 +77,6 @@ pub(crate) fn misannounced(files: &Files, state: &State, sites: &BTreeSet<SiteNa
 fn expected(state: &State, spec: &ClusterSpec, site: &SiteName) -> Option<IpAddr> {
     let site = spec.site(site)?;
     let owned = |ip: &FloatingIpName| state.owner_site(ip) == Some(&site.name);
-    let floating = spec.floating_ips.iter().find(|ip| owned(&ip.name)).map(|ip| ip.address);
+    let floating = spec.first_entrances().find(|ip| owned(&ip.name)).map(|ip| ip.address);
     floating.filter(|_| site.announce == AnnounceMode::Floating).or(site.announced_ip)
 }

@@ -22,6 +22,7 @@ pub(crate) fn tools(
     data_plane: Arc<dyn DataPlane>,
 ) -> FloatingIpDeps {
     let ProcessStart { kernel, guardian, incarnation, pace, mistake, relay, .. } = process;
+    kernel.set_closed(ip, false);
     let address = Address {
         ip: ip.clone(),
         kernel: kernel.clone(),
@@ -80,7 +81,9 @@ impl AddressProvider for Address {
         })
     }
 
-    fn set_ports(&self, _: &[u16]) {}
+    fn set_ports(&self, ports: &[u16]) {
+        self.kernel.set_closed(&self.ip, ports.is_empty());
+    }
 
     fn end(&self, token: Token) {
         self.kernel.silence(&self.ip, Some(token));

@@ -4,10 +4,10 @@ use crate::clock::{TrueTime, nanos};
 use crate::cluster::faults::obstacles::Obstacle;
 use crate::runtime::{Executor, MachineId};
 use parking_lot::{Mutex, MutexGuard};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_model::{BootTime, FloatingIpName, Token};
+use twinsite_model::{BootTime, FloatingIpName, Token, UpstreamName};
 
 /// Latencies of the kernel and the data plane.
 #[derive(Debug, Clone, Copy)]
@@ -36,6 +36,10 @@ struct Rules {
     excused: TrueTime,
     /// Obstacle between clients and this host.
     obstacle: Option<Obstacle>,
+    /// The addresses at which no port is open.
+    closed: BTreeSet<FloatingIpName>,
+    /// The upstreams to which this host has no way.
+    unreachable: BTreeSet<UpstreamName>,
 }
 
 impl Kernel {
@@ -61,6 +65,26 @@ impl Kernel {
             let newest = rules.answered.entry(ip.clone()).or_insert(token);
             *newest = token.max(*newest);
         }
+    }
+
+    /// Closes all ports of an address, or opens them.
+    pub(super) fn set_closed(&self, ip: &FloatingIpName, is_closed: bool) {
+        let mut rules = self.rules();
+        rules.closed.remove(ip);
+        rules.closed.extend(is_closed.then(|| ip.clone()));
+    }
+
+    /// Whether it refuses the clients of an address.
+    pub(crate) fn is_closed(&self, ip: &FloatingIpName) -> bool {
+        self.rules().closed.contains(ip)
+    }
+
+    pub(crate) fn set_unreachable(&self, upstreams: BTreeSet<UpstreamName>) {
+        self.rules().unreachable = upstreams;
+    }
+
+    pub(super) fn reaches(&self, upstream: &UpstreamName) -> bool {
+        !self.rules().unreachable.contains(upstream)
     }
 
     /// The newest token under which it has ever answered.

@@ -42,10 +42,9 @@ pub(super) struct SimObservations {
 impl HostObservations for SimObservations {
     fn take_changed_votes(&mut self, _: &State) -> Vec<UpstreamName> {
         let mut votes = if self.serves { self.opinions.borrow().clone() } else { Health::new() };
-        if self.kernel.obstacle() == Some(Obstacle::NoUpstreams) {
-            for healthy in votes.values_mut() {
-                *healthy = false;
-            }
+        let reaches_any = self.kernel.obstacle() != Some(Obstacle::NoUpstreams);
+        for (upstream, healthy) in &mut votes {
+            *healthy &= reaches_any && self.kernel.reaches(upstream);
         }
         let before = std::mem::replace(&mut self.votes, votes);
         let names: BTreeSet<_> = before.keys().chain(self.votes.keys()).collect();

@@ -118,7 +118,9 @@ impl ProbeModel {
         let routed = self.provider.routing(ip);
         let is_routed = |node: NodeId| routed.as_ref().is_none_or(|routed| routed.to == Some(node));
         let reached = machines.now.iter().filter(|(node, _)| is_routed(**node) && is_reached(**node));
-        let mut reached = reached.filter(|(node, _)| machines.connects(observer, **node, address.port()));
+        let mut reached = reached.filter(|(node, (_, kernel))| {
+            machines.connects(observer, **node, address.port()) && !kernel.is_closed(ip)
+        });
         reached.find_map(|(node, (_, kernel))| Some((*node, kernel.answers(ip)?.0)))
     }
 

@@ -150,7 +150,13 @@ mod tests {
             repair: None,
         };
         let problems = Vec::from_iter(alarms.first().map(problem));
-        Summary { headline: Headline::NoFailover, problems, unable: Vec::new(), lacks_certificate: false }
+        Summary {
+            headline: Headline::NoFailover,
+            problems,
+            unable: Vec::new(),
+            lacks_certificate: false,
+            served_entrances: Vec::new(),
+        }
     }
 
     fn alarms() -> [Alarm; 3] {

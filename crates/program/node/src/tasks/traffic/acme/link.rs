@@ -52,8 +52,13 @@ impl NodeLink {
                 let status = entry.and_then(|entry| statuses.get(&entry.owner.as_ref()?.node));
                 status.is_some_and(|status| status.published >= revision && status.serving.contains(&ip.name))
             };
-            let (ready, waiting): (Vec<_>, Vec<_>) =
-                state.spec.iter().flat_map(|spec| &spec.floating_ips).partition(is_ready);
+            // An authority that is refused at one address tries the other.
+            let open = state
+                .spec
+                .iter()
+                .flat_map(|spec| &spec.floating_ips)
+                .filter(|ip| state.closure(&ip.name).is_none());
+            let (ready, waiting): (Vec<_>, Vec<_>) = open.partition(is_ready);
             if waiting.is_empty() && statuses.values().all(|status| status.published >= revision) {
                 return Ok(());
             }

@@ -1,0 +1,118 @@
+//! Closes a second entrance that is cut off from the active site, and opens it again. See `docs/second-entrance.md`.
+
+use crate::evidence::grade::Outside;
+use crate::evidence::service::{self, Service};
+use crate::evidence::view::View;
+use crate::moves::provider_calls;
+use crate::report::{NodeReport, RedisAccess, StoreView};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::state::closure::Closure;
+use twinsite_model::{BootTime, Command, DisabledRule, DisabledRules, FloatingIpName, Operation, SiteName};
+
+/// Interval between two judgements.
+const INTERVAL: Duration = Duration::from_millis(200);
+/// Longest time for which the link must work before an entrance opens again.
+const BACK_OFF_MAX: Duration = Duration::from_mins(10);
+
+/// The leader's observation of the second entrances. A new leader begins again.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct EntranceJudge {
+    /// Whether each entrance is cut off, and since when that is so.
+    links: BTreeMap<FloatingIpName, (bool, BootTime)>,
+    pub(crate) next_judgement: BootTime,
+}
+
+impl EntranceJudge {
+    /// Returns the commands that are due.
+    pub(crate) fn judge(&mut self, view: &View<'_>) -> Vec<Command> {
+        if view.now < self.next_judgement {
+            return Vec::new();
+        }
+        self.next_judgement = view.now + INTERVAL;
+        let before = std::mem::take(&mut self.links);
+        let mut commands = Vec::new();
+        for ip in view.spec.floating_ips.iter().filter(|ip| view.spec.may_close(ip) && view.settled()) {
+            let Some(first) = view.spec.first_entrance(ip) else { continue };
+            let cut = cut_off(view, ip, first);
+            let known = before.get(&ip.name).filter(|(was_cut, _)| *was_cut == cut.is_some());
+            let since = known.map_or(view.now, |(_, since)| *since);
+            self.links.insert(ip.name.clone(), (cut.is_some(), since));
+            let (name, lasted) = (ip.name.clone(), view.now.since(since));
+            commands.extend(match view.state.closure(&ip.name) {
+                Some(closure) => reason_to_open(view, first, closure, cut.is_none().then_some(lasted))
+                    .map(|why| Command::OpenEntrance { ip: name, why }),
+                None => cut
+                    .filter(|_| lasted >= view.timing.detection_time() && may_close_beside(view, first))
+                    .map(|why| Command::CloseEntrance { ip: name, why, is_manual: false }),
+            });
+        }
+        commands
+    }
+}
+
+/// Returns what the node of a second entrance does not reach, although the owner of the first does.
+fn cut_off(view: &View<'_>, ip: &FloatingIpSpec, first: &FloatingIpSpec) -> Option<String> {
+    let owner = view.fresh_report(view.owner(&first.name)?.node)?;
+    let second = view.fresh_report(provider_calls::receiver(view, ip)?)?;
+    let site = view.site_of(owner.node).filter(|site| Some(*site) != view.site_of(second.node))?;
+    let name = view.name(second.node);
+    if reaches_site(view, owner, site) == Some(true) && reaches_site(view, second, site) == Some(false) {
+        Some(format!("{name} reaches no instance at {site}"))
+    } else if reaches_redis(view, owner) == Some(true) && reaches_redis(view, second) == Some(false) {
+        Some(format!("{name} does not reach the Redis that {site} uses"))
+    } else {
+        None
+    }
+}
+
+/// Whether a node finds any upstream of a site healthy; `None` if it has probed none.
+fn reaches_site(view: &View<'_>, report: &NodeReport, site: &SiteName) -> Option<bool> {
+    let upstreams = view.spec.upstreams.iter().filter(|upstream| upstream.site == *site);
+    upstreams.filter_map(|upstream| view.leader_term.opinions.is_good(report.node, &upstream.name)).max()
+}
+
+/// Whether a node reaches the managed primary and the session store; `None` if it uses neither.
+fn reaches_redis(view: &View<'_>, report: &NodeReport) -> Option<bool> {
+    let primary = view.state.redis.usable().and_then(|primary| report.redis.access.get(&primary.node));
+    let store = match report.store {
+        StoreView::Reachable => Some(true),
+        StoreView::Unreachable { .. } => Some(false),
+        StoreView::Embedded => None,
+    };
+    primary.map(|access| *access == RedisAccess::Reached).into_iter().chain(store).min()
+}
+
+/// Whether the clients can be sent to the first entrance.
+fn may_close_beside(view: &View<'_>, first: &FloatingIpSpec) -> bool {
+    view.state.pause.is_none()
+        && !view.spec.policy.observe_only
+        && view.operation(&first.name).is_none()
+        && matches!(service::of(view, first), Service::Served(_))
+        && Outside::of(view, first).is_reached()
+        && !DisabledRules::for_thread().has(DisabledRule::EntranceNeverCloses)
+}
+
+/// `working`: the time for which nothing has cut the entrance off.
+fn reason_to_open(
+    view: &View<'_>,
+    first: &FloatingIpSpec,
+    closure: &Closure,
+    working: Option<Duration>,
+) -> Option<String> {
+    let running = view.operation(&first.name);
+    let is_down =
+        matches!(service::of(view, first), Service::Down(_)) && !running.is_some_and(Operation::is_planned);
+    // A failover can end between two judgements.
+    let later_owner = view.owner(&first.name).filter(|owner| owner.since > closure.since);
+    let last_move = running.or_else(|| view.state.move_to(&first.name, later_owner?));
+    if is_down || last_move.is_some_and(|operation| !operation.is_planned()) {
+        let is_kept = DisabledRules::for_thread().has(DisabledRule::EntranceStaysClosed);
+        return (!is_kept).then(|| format!("{} has failed", first.name));
+    }
+    // Each closure makes its clients reconnect, so a link that fails again and again must work for longer.
+    let back_off = view.timing.detection_time().saturating_mul(2_u32.saturating_pow(closure.repeats));
+    (!closure.is_manual && working? >= back_off.min(BACK_OFF_MAX))
+        .then(|| "it is no longer cut off from the active site".to_owned())
+}

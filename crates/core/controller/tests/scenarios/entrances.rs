@@ -1,0 +1,143 @@
+//! A second entrance closes while it is cut off, but never when that would harm its clients.
+
+use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip, move_request};
+use std::time::Duration;
+use twinsite_controller::{Headline, OperatorAction, OperatorRefusal, Summary};
+use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
+use twinsite_model::{BootTime, Command, FloatingIpName, MoveKind, MoveRequest, MoveTarget, Verdict};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn second() -> FloatingIpName {
+    "second".parse().unwrap()
+}
+
+/// Returns a good cluster with `public` at gra, and a fixed entrance at sbg-1.
+fn cluster_with(first: &str, address: &str) -> Cluster {
+    let mut cluster = Cluster::new(|spec| {
+        spec.floating_ips[0].address = first.parse().unwrap();
+        let entrance = FloatingIpSpec {
+            name: second(),
+            joins: Some(ip()),
+            address: address.parse().unwrap(),
+            provider: ProviderKind::Fixed,
+            node: "sbg-1".parse().ok(),
+            sites: Vec::new(),
+            ..spec.floating_ips[0].clone()
+        };
+        spec.floating_ips.push(entrance);
+    });
+    cluster.network.far_observer = Some(WITNESS);
+    cluster.run_until("a good headline", |cluster| summary(cluster).headline == Headline::Ready);
+    cluster
+}
+
+fn cluster() -> Cluster {
+    cluster_with("203.0.113.10", "2001:db8::2")
+}
+
+fn summary(cluster: &Cluster) -> Summary {
+    cluster.core.leader.summary(BootTime(cluster.now), cluster.wall(), &cluster.core.state).unwrap()
+}
+
+fn is_closed(cluster: &Cluster) -> bool {
+    cluster.core.state.closure(&second()).is_some()
+}
+
+fn cut(cluster: &mut Cluster) {
+    cluster.cut_off.extend([GRA_1, GRA_2, SBG_1, SBG_2]);
+}
+
+#[track_caller]
+fn assert_stays_open(cluster: &mut Cluster) {
+    cluster.run(10 * SECOND);
+    assert_eq!(cluster.core.state.floating_ips[&second()].closure, None);
+}
+
+#[test]
+fn a_cut_closes_it_and_a_flapping_link_must_work_for_longer() {
+    let mut cluster = cluster();
+    let beyond = "sbg-meet-1".parse().unwrap();
+    for back_off in [3, 6] {
+        cut(&mut cluster);
+        let took = cluster.run_until("the closure", |cluster| {
+            let is_healthy = cluster.core.state.verdict(&beyond) == Verdict::Healthy;
+            assert!(is_healthy || is_closed(cluster), "its rooms still have clients");
+            is_closed(cluster)
+        });
+        assert!((3 * SECOND..4 * SECOND).contains(&took), "{took:?}");
+        cluster.run(SECOND / 2);
+        assert_eq!(cluster.core.state.verdict(&beyond), Verdict::Unhealthy);
+        assert!(matches!(summary(&cluster).headline, Headline::Problems(_) | Headline::NoFailover));
+        cluster.cut_off.clear();
+        let took = cluster.run_until("the opening", |cluster| !is_closed(cluster));
+        assert_eq!(took.as_secs(), back_off);
+    }
+    assert_eq!(cluster.owner_node(), Some(GRA_1));
+}
+
+#[test]
+fn it_stays_open_during_a_pause() {
+    let mut cluster = cluster();
+    cluster.request(OperatorAction::Pause { duration: None, reason: String::new() }).unwrap();
+    cut(&mut cluster);
+    assert_stays_open(&mut cluster);
+}
+
+#[test]
+fn it_stays_open_while_nothing_confirms_the_first() {
+    let mut cluster = cluster();
+    cluster.outside = false;
+    cut(&mut cluster);
+    assert_stays_open(&mut cluster);
+}
+
+#[test]
+fn it_stays_open_when_the_instances_of_the_active_site_are_dead() {
+    let mut cluster = cluster();
+    cluster.fail_upstreams("gra");
+    assert_stays_open(&mut cluster);
+}
+
+#[test]
+fn the_only_ipv4_address_never_closes() {
+    let mut cluster = cluster_with("2001:db8::1", "198.51.100.2");
+    cut(&mut cluster);
+    assert_stays_open(&mut cluster);
+    for ip in [ip(), second()] {
+        let close = Command::CloseEntrance { ip, why: String::new(), is_manual: true };
+        assert!(
+            cluster
+                .request(OperatorAction::Propose(close))
+                .unwrap_err()
+                .to_string()
+                .contains("must stay open")
+        );
+    }
+}
+
+#[test]
+fn a_manual_closure_lasts_until_the_first_is_lost() {
+    let mut cluster = cluster();
+    let close = Command::CloseEntrance { ip: second(), why: "maintenance".to_owned(), is_manual: true };
+    cluster.request(OperatorAction::Propose(close)).unwrap();
+    cluster.run(10 * SECOND);
+    assert!(is_closed(&cluster));
+    cluster.silent.extend([GRA_1, GRA_2]);
+    let took = cluster.run_until("the opening", |cluster| !is_closed(cluster));
+    assert!(took < cluster.wait() + SECOND / 2, "{took:?}");
+}
+
+#[test]
+fn a_fixed_address_never_moves_and_its_loss_names_the_other_entrance() {
+    let mut cluster = cluster();
+    let request = MoveRequest { ip: second(), ..move_request(MoveKind::Failover, MoveTarget::Best, &[]) };
+    assert_eq!(cluster.request(OperatorAction::Move(request)), Err(OperatorRefusal::Fixed(second())));
+    cluster.silent.insert(SBG_1);
+    cluster.run(10 * SECOND);
+    assert_eq!(cluster.core.state.owner(&second()).map(|owner| owner.node), Some(SBG_1));
+    assert_eq!(
+        summary(&cluster).headline_text(&cluster.core.state),
+        "DOWN: second (2001:db8::2) is not served; only clients that reach public (203.0.113.10) are"
+    );
+}

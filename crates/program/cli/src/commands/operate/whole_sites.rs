@@ -1,0 +1,214 @@
+//! `switchover --empty` and `--return`. Each step compares the state with the goal, so both can be run again.
+
+use super::sessions::set_drains;
+use super::sessions_arguments::SessionsMoveArguments;
+use super::{moves, sessions_move};
+use crate::commands::arguments::SwitchoverArguments;
+use crate::commands::connect::connect;
+use crate::commands::inspect::events::{operation_json, operation_text};
+use crate::error::{CliError, Exit};
+use crate::output;
+use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use twinsite_api::v1::r#move::To;
+use twinsite_api::{Client, v1};
+use twinsite_model::spec::{FloatingIpSpec, HumanDuration, RouteSpec};
+use twinsite_model::{ClusterSpec, MoveKind, SiteName};
+
+/// Period over which the remaining rooms move.
+const ROOMS_MOVE_OVER: Duration = Duration::from_mins(1);
+/// Time allowed for a change of the primary Redis, and the interval between two attempts.
+const REDIS_TIMEOUT: Duration = Duration::from_secs(30);
+const REDIS_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(crate) async fn run(arguments: &SwitchoverArguments) -> Result<Exit, CliError> {
+    let client = connect(&arguments.common.client)?;
+    let spec = serde_json::from_str(&state(&client).await?.spec_json).map_err(|error| {
+        CliError::Refused(format!(
+            "this program cannot read the cluster's specification ({error}); upgrade it"
+        ))
+    })?;
+    let mut steps = Steps { client, spec: &spec, arguments, done: Vec::new() };
+    let last_line = if let Some(to) = &arguments.common.to {
+        steps.empty(serving_site(&spec, to)?).await?;
+        format!("only {to} serves; `twinsite switchover --return` undoes that")
+    } else {
+        steps.restore().await?;
+        "every site serves again".to_owned()
+    };
+    if arguments.common.client.json {
+        output::json(&json!({ "steps": steps.done }))?;
+    } else {
+        output::line(&last_line)?;
+    }
+    Ok(Exit::Done)
+}
+
+async fn state(client: &Client) -> Result<v1::State, CliError> {
+    Ok(client.state().await?.state.unwrap_or_default())
+}
+
+fn serving_site<'s>(spec: &'s ClusterSpec, name: &str) -> Result<&'s SiteName, CliError> {
+    let sites = || spec.sites.iter().filter(|site| !site.witness).map(|site| &site.name);
+    sites().find(|site| site.as_str() == name).ok_or_else(|| {
+        let known: Vec<_> = sites().map(SiteName::as_str).collect();
+        CliError::Usage(format!("--to {name}: --empty needs the site that stays: {}", known.join(" or ")))
+    })
+}
+
+struct Steps<'a> {
+    client: Client,
+    spec: &'a ClusterSpec,
+    arguments: &'a SwitchoverArguments,
+    /// The steps so far, as JSON.
+    done: Vec<Value>,
+}
+
+impl Steps<'_> {
+    async fn empty(&mut self, to: &SiteName) -> Result<(), CliError> {
+        let spec = self.spec;
+        let (moving, closing): (Vec<_>, Vec<_>) =
+            spec.floating_ips.iter().partition(|ip| spec.owner_sites(ip).contains(&to));
+        if let Some(ip) = closing.iter().find(|ip| !spec.may_close(ip)) {
+            return Err(CliError::Refused(format!(
+                "{to} may not own {}, and that address cannot close; nothing was changed. Add {to} to its `sites`",
+                ip.name
+            )));
+        }
+        self.empty_upstreams(to).await?;
+        for ip in moving {
+            self.move_to(ip, to).await?;
+            if ip.joins.is_some() {
+                self.open(ip).await?;
+            }
+        }
+        for ip in closing {
+            self.client.set_entrance(ip.name.as_str(), false, "its site is emptied for maintenance").await?;
+            self.note(&format!("{} is closed", ip.name), json!({ "closed": ip.name }))?;
+        }
+        self.move_redis(to).await
+    }
+
+    async fn restore(&mut self) -> Result<(), CliError> {
+        let (spec, upstreams) = (self.spec, state(&self.client).await?.upstreams);
+        let draining: Vec<_> = upstreams.iter().filter(|upstream| upstream.drain.is_some()).collect();
+        if set_drains(&self.client, &draining, None).await?.is_some() {
+            let names: Vec<_> = draining.iter().map(|upstream| upstream.name.as_str()).collect();
+            self.note(
+                &format!("{} take new clients again", names.join(", ")),
+                json!({ "undrained": names }),
+            )?;
+        }
+        for ip in &spec.floating_ips {
+            self.open(ip).await?;
+        }
+        for ip in &spec.floating_ips {
+            if let Some(preferred) = spec.owner_sites(ip).first() {
+                self.move_to(ip, preferred).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn empty_upstreams(&mut self, to: &SiteName) -> Result<(), CliError> {
+        let upstreams = state(&self.client).await?.upstreams;
+        let (staying, leaving): (Vec<_>, Vec<_>) = upstreams.iter().partition(|it| it.site == to.as_str());
+        if leaving.is_empty() {
+            return Ok(());
+        }
+        if staying.iter().all(|upstream| upstream.verdict() != v1::Verdict::Healthy) {
+            return Err(CliError::Refused(format!(
+                "{to} has no healthy upstream that takes new clients; nothing was changed. See `twinsite upstream list`"
+            )));
+        }
+        let within = self.arguments.within;
+        if !self.spec.routes.iter().any(RouteSpec::has_rooms) {
+            set_drains(&self.client, &leaving, Some(within.0)).await?;
+            let names: Vec<_> = leaving.iter().map(|upstream| upstream.name.as_str()).collect();
+            return self
+                .note(&format!("{} get no new clients", names.join(", ")), json!({ "drained": names }));
+        }
+        let client = self.arguments.common.client.clone();
+        let arguments =
+            SessionsMoveArguments { client, to: to.clone(), within, over: HumanDuration(ROOMS_MOVE_OVER) };
+        let rooms = sessions_move::evacuate(&arguments).await?;
+        if rooms.left > 0 {
+            return Err(CliError::Refused(rooms.text(to)));
+        }
+        self.note(&rooms.text(to), json!({ "rooms": rooms.json() }))
+    }
+
+    async fn address(&self, ip: &FloatingIpSpec) -> Result<v1::FloatingIpState, CliError> {
+        let addresses = state(&self.client).await?.floating_ips;
+        Ok(addresses.into_iter().find(|known| known.name == ip.name.as_str()).unwrap_or_default())
+    }
+
+    async fn open(&mut self, ip: &FloatingIpSpec) -> Result<(), CliError> {
+        if self.address(ip).await?.closure.is_none() {
+            return Ok(());
+        }
+        self.client.set_entrance(ip.name.as_str(), true, "").await?;
+        self.note(&format!("{} is open", ip.name), json!({ "opened": ip.name }))
+    }
+
+    async fn move_to(&mut self, ip: &FloatingIpSpec, to: &SiteName) -> Result<(), CliError> {
+        let shows_steps = !self.arguments.common.client.json;
+        // An interrupted run may have begun the move.
+        if let Some(running) = self.address(ip).await?.operation {
+            moves::ended(&self.client, twinsite_model::OperationId(running.id), shows_steps).await?;
+        }
+        if ip.is_fixed() || self.address(ip).await?.owner.is_some_and(|owner| owner.site == to.as_str()) {
+            return Ok(());
+        }
+        let wanted = v1::Move {
+            floating_ip: ip.name.to_string(),
+            to: Some(To::Site(to.to_string())),
+            overrides: self.arguments.common.overrides.clone(),
+            plan_only: false,
+            close: self.arguments.close,
+        };
+        let Some(id) = self.client.move_ip(MoveKind::Switchover, wanted).await?.operation else {
+            return Ok(());
+        };
+        let operation = moves::ended(&self.client, id, shows_steps).await?;
+        self.note(&operation_text(&operation), json!({ "moved": operation_json(&operation) }))?;
+        if operation.outcome() == v1::Outcome::Verified {
+            return Ok(());
+        }
+        Err(CliError::Refused(format!(
+            "the move of {} is not verified; see `twinsite status`, then run this again",
+            ip.name
+        )))
+    }
+
+    async fn move_redis(&mut self, to: &SiteName) -> Result<(), CliError> {
+        let mut nodes = self.spec.nodes.iter();
+        let Some(node) = nodes.find(|node| node.site == *to && self.spec.redis_server(node.id).is_some())
+        else {
+            return Ok(());
+        };
+        let deadline = Instant::now() + REDIS_TIMEOUT;
+        loop {
+            let primary = state(&self.client).await?.redis.and_then(|redis| redis.primary);
+            if let Some(primary) = primary.filter(|primary| primary.site == to.as_str()) {
+                let line = format!("the primary Redis is beside {}", primary.node_name);
+                return self.note(&line, json!({ "redis_primary": primary.node_name }));
+            }
+            // The cluster refuses while a change runs, and it begins one itself after a move.
+            let refusal =
+                self.client.switch_redis(node.id, "its site is emptied for maintenance").await.err();
+            if Instant::now() >= deadline {
+                let why =
+                    refusal.map_or_else(|| "see `twinsite redis show`".to_owned(), |error| error.message);
+                return Err(CliError::Refused(format!("the primary Redis is not at {to} yet: {why}")));
+            }
+            sleep(REDIS_INTERVAL).await;
+        }
+    }
+
+    fn note(&mut self, line: &str, step: Value) -> Result<(), CliError> {
+        self.done.push(step);
+        if self.arguments.common.client.json { Ok(()) } else { output::line(line) }
+    }
+}
