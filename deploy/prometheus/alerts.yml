@@ -52,6 +52,18 @@ groups:
         annotations:
           summary: "A site has no healthy upstream"
           runbook: "docs/alarms.md#twinsitesiteunhealthy"
+      - alert: TwinsiteTcpRouteDown
+        expr: max by (job) (twinsite_alarm{alarm="tcp-route-down"}) >= 1
+        labels: { severity: critical }
+        annotations:
+          summary: "A TCP route has no healthy upstream"
+          runbook: "docs/alarms.md#twinsitetcproutedown"
+      - alert: TwinsiteProgramFails
+        expr: max by (job) (twinsite_alarm{alarm="program-fails"}) >= 1
+        labels: { severity: critical }
+        annotations:
+          summary: "The local program fails on the owner of a floating IP"
+          runbook: "docs/alarms.md#twinsiteprogramfails"
       - alert: TwinsiteRedisMissing
         expr: max by (job) (twinsite_alarm{alarm="redis-missing"}) >= 1
         labels: { severity: critical }

@@ -8,10 +8,11 @@ const socket = io({ transports: ["websocket"], query: { roomId: "call", name: `$
 const device = new Device();
 /** @type {Record<string, import("mediasoup-client").types.Transport>} */
 let transports = {};
-let joins = 0, silence = 0, path = "", heardAt = Date.now(), steadySince = Infinity;
+let joins = 0, joinedAt = 0, silence = 0, silences = 0, path = "", heardAt = Date.now(), steadySince = Infinity;
 
 socket.on("connect", async () => {
   joins += 1;
+  joinedAt = Date.now();
   if (!device.loaded) await device.load({ routerRtpCapabilities: await socket.emitWithAck("capabilities", null) });
   for (const side of ["send", "receive"]) {
     const options = await socket.emitWithAck("transport", side);
@@ -41,6 +42,8 @@ setInterval(async () => {
     const pair = [...report.values()].find((it) => it.selected) ?? report.get(report.get(entry.transportId).selectedCandidatePairId);
     const server = report.get(pair.remoteCandidateId);
     const now = Date.now();
+    // Shorter gaps come from the interval of these reports.
+    if (now - heardAt > 250) silences += now - heardAt;
     [path, silence, heardAt, steadySince] = [`${server.protocol} ${server.address}`, Math.max(silence, now - heardAt), now, Math.min(steadySince, now)];
   });
 }, 40);
@@ -53,11 +56,11 @@ async function report(order) {
   if (order === "close") socket.io.engine.close();
   const began = Date.now();
   const hears = () => (joins > 0 || order === "stay") && heardAt - Math.max(steadySince, began) > 3000;
-  while (!hears() && Date.now() - began < 40000) await new Promise((resolve) => setTimeout(resolve, 100));
+  while (!hears() && Date.now() - began < 70000) await new Promise((resolve) => setTimeout(resolve, 100));
   // Media outlasts a stalled WebSocket by most of a minute.
   const signals = await socket.timeout(5000).emitWithAck("capabilities", null).then(() => true, () => false);
-  const result = { hears: hears() && signals, joins, silence, path };
-  joins = silence = 0;
+  const result = { hears: hears() && signals, joins, joinedAt, silence, silences, path };
+  joins = silence = silences = 0;
   return result;
 }
 Object.assign(window, { report });

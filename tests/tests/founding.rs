@@ -8,6 +8,7 @@ mod dynamic;
 mod exclusions;
 mod hosts;
 mod operate;
+mod services;
 mod situations;
 mod traffic;
 mod two_sites;

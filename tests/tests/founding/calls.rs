@@ -1,8 +1,10 @@
 //! A call with real sound, between a browser and mediasoup, through moves and losses.
 
+mod entrances;
+
 use super::SOON;
 use super::hosts::{DESK, are_possible};
-use super::two_sites::{GRA, ROUTER, SBG, TwoSites, WITNESS, has_alarm, use_provider};
+use super::two_sites::{GRA, ROUTER, SBG, SECOND_ENTRANCE, TwoSites, WITNESS, has_alarm, use_provider};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Stdio};
@@ -32,6 +34,17 @@ impl Call {
         forward: bool,
         edit: fn(&mut ClusterSpec),
     ) -> Option<Self> {
+        Self::start_with(program, mode, forward, edit, |_| {})
+    }
+
+    /// `prepare` runs before any program starts.
+    fn start_with(
+        program: &str,
+        mode: AnnounceMode,
+        forward: bool,
+        edit: fn(&mut ClusterSpec),
+        prepare: impl FnOnce(&TwoSites),
+    ) -> Option<Self> {
         let (program, scripts) = (require(program)?, installed_scripts("media")?);
         require_file(scripts.join("mediasoup-worker").to_str()?).filter(|_| are_possible())?;
         let sites = TwoSites::new(|spec| {
@@ -39,11 +52,12 @@ impl Call {
             spec.media.forward = forward;
             edit(spec);
         });
+        prepare(&sites);
         for (host, name) in [(GRA, "gra-meet-1"), (SBG, "sbg-meet-1")] {
             sites.sh(host, &format!("sysctl -qw net.ipv4.ip_forward={}", u8::from(forward)));
             let start = format!(
                 "twinsite render config-js {name} --config /etc/twinsite/node.toml > {name}.js
-                 COOKIE_SECRET=test setsid node {}/server.mjs $PWD/{name}.js > {name}.log 2>&1 &",
+                 COOKIE_SECRET=test NODE_PATH={0}/node_modules setsid node {0}/server.mjs $PWD/{name}.js > {name}.log 2>&1 &",
                 scripts.display()
             );
             sites.0.run(host, &start);
@@ -51,7 +65,15 @@ impl Call {
         }
         sites.start();
         let mut browser = sites.command(DESK);
-        browser.arg("node").arg(scripts.join("call.mjs")).arg(program).arg("http://203.0.113.10");
+        // The command has mounts of its own. A browser without IPv6 ignores the first address.
+        let records = sites.0.folder.path().join("records");
+        std::fs::write(
+            &records,
+            format!("127.0.0.1 localhost\n{SECOND_ENTRANCE} meet.test\n203.0.113.10 meet.test\n"),
+        )
+        .unwrap();
+        browser.args(["sh", "-ec", "mount --bind \"$0\" /etc/hosts; exec node \"$@\""]).arg(records);
+        browser.arg(scripts.join("call.mjs")).arg(program).arg("http://meet.test");
         browser.env("TMPDIR", sites.0.folder.path()).stdin(Stdio::piped()).stdout(Stdio::piped());
         Some(Self { browser: browser.spawn().unwrap(), sites })
     }
@@ -59,6 +81,11 @@ impl Call {
     /// Asserts that both hear each other by one of these paths, and have joined at most once. Returns the longest silence.
     #[track_caller]
     fn hears(&mut self, order: &str, paths: &[&str]) -> Duration {
+        longest(&self.reports(order, paths), "silence")
+    }
+
+    #[track_caller]
+    fn reports(&mut self, order: &str, paths: &[&str]) -> [Value; 2] {
         writeln!(self.browser.stdin.as_mut().unwrap(), "{order}").unwrap();
         let line = BufReader::new(self.browser.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
         let reports: [Value; 2] = serde_json::from_str(&line).unwrap();
@@ -69,7 +96,7 @@ impl Call {
                 "{line}"
             );
         }
-        Duration::from_millis(reports.iter().filter_map(|report| report["silence"].as_u64()).max().unwrap())
+        reports
     }
 
     /// Returns the silence that an event causes, and the time for which the address serves no request.
@@ -86,6 +113,11 @@ impl Call {
         self.sites.wait("the read-back", |status| status["upstreams"][0]["announced"] == "203.0.113.1");
         self.hears("stay", paths);
     }
+}
+
+/// Returns the greater of the participants' times.
+fn longest(reports: &[Value; 2], key: &str) -> Duration {
+    Duration::from_millis(reports.iter().filter_map(|report| report[key].as_u64()).max().unwrap())
 }
 
 fn kill_the_node(sites: &TwoSites) {

@@ -96,6 +96,9 @@ impl Operator {
         self.run(&format!("code=0; {abort} || code=$?; [ $code = 1 ]")); // no move is in progress
         self.run("twinsite resume && twinsite upstream undrain gra-meet-1");
         self.return_to_gra();
+        self.types("twinsite switchover --to sbg --empty", &[]);
+        self.types("twinsite switchover --return", &[]);
+        self.wait_for_standby("sbg");
         self.types("twinsite sessions move", &[]);
         self.types("twinsite sessions stay", &[]);
     }

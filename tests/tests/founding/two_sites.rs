@@ -19,6 +19,7 @@ pub(super) const SBG: &str = "10.2.0.1";
 pub(super) const WITNESS: &str = "10.3.0.1";
 pub(super) const ROUTER: &str = "switch";
 pub(super) const FLOATING: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 10)), 80);
+pub(super) const SECOND_ENTRANCE: &str = "2001:db8:1::2";
 /// Each host with its port at the switch, its bridge, its public network and its number there.
 const PUBLIC: [(&str, &str, &str, &str, u8); 4] = [
     (GRA, "gra", "near", "203.0.113", 1),
@@ -78,6 +79,17 @@ impl TwoSites {
         this
     }
 
+    /// Gives the public side IPv6 too. The address of `sbg` is [`SECOND_ENTRANCE`].
+    pub(super) fn add_ipv6(&self) {
+        self.sh(ROUTER, "sysctl -qw net.ipv6.conf.all.forwarding=1");
+        for (host, _, bridge, _, number) in PUBLIC {
+            let network = if bridge == "near" { "2001:db8:1:" } else { "2001:db8:2:" };
+            self.sh(ROUTER, &format!("ip address replace {network}:fe/64 dev {bridge} nodad"));
+            let address = format!("ip address add {network}:{number}/64 dev eth1 nodad");
+            self.sh(host, &format!("{address}; ip route add default via {network}:fe"));
+        }
+    }
+
     /// Makes every planned move close the connections.
     pub(super) fn without_relay(self) -> Self {
         for host in [GRA, SBG] {
@@ -95,7 +107,8 @@ impl TwoSites {
             self.switch_to("gra");
         }
         // The cluster would otherwise move the leadership in the middle of a test.
-        self.insist(&["members", "lead", "sbg-1"]);
+        let has_two_entrances = self.wait("the status", |_| true)["floating_ips"][1].is_object();
+        self.insist(&["members", "lead", if has_two_entrances { "wit-1" } else { "sbg-1" }]);
         self.wait("all is well", |status| status["headline"]["severity"] == "good");
     }
 

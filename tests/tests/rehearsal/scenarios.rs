@@ -24,6 +24,7 @@ macro_rules! scenarios {
 scenarios! {
     breaker_open
     carrier_lost
+    entrance_sites_cut
     firewall_flushed
     gateway_drops_owner
     guardian_killed

@@ -261,6 +261,12 @@ pub struct UpstreamState {
     /// The revision at which its settings, verdict, drain or announced address last changed.
     #[prost(uint64, tag = "14")]
     pub revision: u64,
+    /// Whether it belongs to TCP routes. It then has no rooms and no media.
+    #[prost(bool, tag = "15")]
+    pub tcp: bool,
+    /// Whether it is unhealthy in a route that uses only a primary. That is normal for a replica.
+    #[prost(bool, tag = "16")]
+    pub not_primary: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Drain {
@@ -4940,7 +4946,7 @@ pub mod maintenance_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Closes or opens a second entrance. A closed one opens by itself when the first is not served.
+        /// Closes or opens a second entrance. A closed one opens automatically when the first is not served.
         pub async fn set_entrance(
             &mut self,
             request: impl tonic::IntoRequest<super::SetEntranceRequest>,
@@ -5111,7 +5117,7 @@ pub mod maintenance_service_server {
             tonic::Response<super::ResetBreakerResponse>,
             tonic::Status,
         >;
-        /// Closes or opens a second entrance. A closed one opens by itself when the first is not served.
+        /// Closes or opens a second entrance. A closed one opens automatically when the first is not served.
         async fn set_entrance(
             &self,
             request: tonic::Request<super::SetEntranceRequest>,

@@ -3,7 +3,7 @@
 use crate::v1;
 use std::collections::{BTreeMap, BTreeSet};
 use twinsite_model::spec::{NodeSpec, RouteSpec, UpstreamSpec};
-use twinsite_model::{ClusterSpec, NodeId, State, UpstreamName, Verdict};
+use twinsite_model::{ClusterSpec, NodeId, State, Verdict};
 
 type Host<'a> = (&'a NodeSpec, &'a v1::HostCheck);
 
@@ -90,6 +90,10 @@ fn failure<'c>(
 pub(crate) fn failed_probes(wanted: &ClusterSpec, checks: &[v1::HostCheck]) -> Vec<String> {
     let upstreams = wanted.upstreams.iter().filter_map(|UpstreamSpec { name, address, .. }| {
         let failure = failure(checks, |check| check.upstream_probes.get(name.as_str()))?;
+        // A replica responds, and says that it is not the primary.
+        if wanted.may_be_replica(name) && failure.contains(": sick, ") {
+            return None;
+        }
         Some(format!("upstream {name} ({address}) fails its probe {failure}"))
     });
     let peers = wanted.nodes.iter().filter_map(|NodeSpec { name, peer, .. }| {
@@ -117,9 +121,10 @@ pub(crate) fn removed_ports(state: &State, wanted: &ClusterSpec) -> Vec<String> 
 /// Returns the routes that have a healthy upstream now, and would have none that works.
 pub(crate) fn broken_routes(state: &State, wanted: &ClusterSpec, checks: &[v1::HostCheck]) -> Vec<String> {
     let Some(now) = &state.spec else { return Vec::new() };
-    let is_used = |route: &RouteSpec, name: &UpstreamName| {
+    let is_used = |route: &RouteSpec, upstream: &UpstreamSpec| {
         let responds_itself = route.files.is_some() || route.redirect.is_some() || route.respond.is_some();
-        route.upstreams.contains(name) || (route.upstreams.is_empty() && !responds_itself)
+        route.upstreams.contains(&upstream.name)
+            || (route.upstreams.is_empty() && !responds_itself && !upstream.is_tcp())
     };
     let works = |upstream: &UpstreamSpec| {
         let name = upstream.name.as_str();
@@ -133,13 +138,19 @@ pub(crate) fn broken_routes(state: &State, wanted: &ClusterSpec, checks: &[v1::H
     let is_served = |route: &&RouteSpec| {
         let former = now.routes.iter().find(|former| former.name == route.name);
         let mut healthy = now.upstreams.iter().filter(|it| state.verdict(&it.name) == Verdict::Healthy);
-        former.is_some_and(|former| healthy.any(|it| is_used(former, &it.name)))
+        former.is_some_and(|former| healthy.any(|it| is_used(former, it)))
     };
     let breaks = |route: &&RouteSpec| {
-        let mut used = wanted.upstreams.iter().filter(|it| is_used(route, &it.name)).peekable();
+        let mut used = wanted.upstreams.iter().filter(|it| is_used(route, it)).peekable();
         used.peek().is_some() && !used.any(works)
     };
-    wanted.routes.iter().filter(breaks).filter(is_served).map(|route| route.name.to_string()).collect()
+    let of_tcp = wanted.tcp_routes.iter().filter(|route| {
+        let former = now.tcp_routes.iter().filter(|former| former.name == route.name);
+        former.flat_map(|former| &former.upstreams).any(|name| state.verdict(name) == Verdict::Healthy)
+            && !route.upstreams.iter().filter_map(|name| wanted.upstream(name)).any(works)
+    });
+    let of_http = wanted.routes.iter().filter(breaks).filter(is_served).map(|route| &route.name);
+    of_http.chain(of_tcp.map(|route| &route.name)).map(ToString::to_string).collect()
 }
 
 #[cfg(test)]

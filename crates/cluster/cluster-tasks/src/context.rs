@@ -48,7 +48,7 @@ pub struct NodeContext<M: NodeRuntime, P: PeerRpc> {
     /// The token of the last announcement.
     pub(crate) announced_token: Arc<Mutex<Token>>,
     /// Whether the node stops for a reload.
-    pub(crate) is_reloading: Arc<AtomicBool>,
+    pub is_reloading: Arc<AtomicBool>,
     is_draining: AtomicBool,
 }
 

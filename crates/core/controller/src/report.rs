@@ -288,7 +288,7 @@ pub struct AnnouncedView {
 pub struct LoadView {
     /// Rooms with participants through this node.
     pub rooms: u32,
-    /// Open tunnels: `WebSocket` connections.
+    /// Open tunnels: `WebSocket` connections, and those of TCP routes.
     pub tunnels: u32,
     /// Running requests at floating IPs, such as event streams and downloads.
     pub streams: u32,
@@ -298,6 +298,8 @@ pub struct LoadView {
     pub carried: u32,
     /// Whether the node can keep its connections through a planned move, and relay those of others.
     pub relays: bool,
+    /// Whether another program uses the addresses on this host.
+    pub has_program: bool,
     /// Whether the node has nearly reached its limit of connections, so that it may reject probes.
     pub is_full: bool,
     /// Whether the host carries so much traffic or work that probes may be lost or late.

@@ -40,7 +40,7 @@ impl Format {
     /// Adds services without media, the names of removed nodes, and the time that the detection of a fault took.
     pub const RECORDS: Self = Self(16);
     /// Replaces the secrets that a removed or withdrawn node knew. A node that never started holds back no format.
-    /// A switchover can close the connections. Adds the record of outages, trials, and second entrances.
+    /// A switchover can close the connections. Adds the record of outages, trials, second entrances and TCP routes.
     pub const EXCLUSIONS: Self = Self(17);
     /// The newest format that this program reads and writes.
     pub const NEWEST: Self = Self::EXCLUSIONS;

@@ -271,6 +271,7 @@ fn spec_with_meetings() -> ClusterSpec {
         path: Some("/up?full=1".to_owned()),
         host: Some("meet.example.org".to_owned()),
         port: Some(8_081),
+        protocol: None,
         status: vec![200, 401],
     };
     spec.routes[0].sticky = Some(Sticky::Websocket);

@@ -21,6 +21,7 @@ mod redis;
 mod routes;
 mod server;
 mod sessions;
+mod tcp_route;
 mod timing;
 mod topology;
 mod upstream;
@@ -57,6 +58,7 @@ pub use routes::route::{Balance, Compression, RedirectSpec, RespondSpec, RouteSp
 pub use routes::template::{Part, Template, TemplateError, Variable};
 pub use server::{SERVER_NAME_LENGTH_MAX, ServerName, ServerNameError};
 pub use sessions::{SessionStoreKind, SessionsSpec};
+pub use tcp_route::{TcpRouteSpec, TlsMode};
 pub use timing::TimingOverrides;
 pub use topology::{AnnounceMode, NodeKind, NodeSpec, SiteSpec};
 pub use upstream::{ProxyProtocol, UpstreamProtocol, UpstreamSpec, UpstreamTlsSpec, unix_socket};
@@ -113,6 +115,9 @@ pub struct ClusterSpec {
     /// The routes, tried in order.
     #[serde(rename = "route", default)]
     pub routes: Vec<RouteSpec>,
+    /// The routes for other protocols than HTTP, tried in order and before the HTTP routes.
+    #[serde(rename = "tcp_route", default, skip_serializing_if = "Vec::is_empty")]
+    pub tcp_routes: Vec<TcpRouteSpec>,
     /// How upstreams are probed.
     #[serde(default)]
     pub health: HealthSpec,
@@ -156,7 +161,7 @@ impl ClusterSpec {
 
     /// Returns the oldest format that supports all settings in use.
     pub(crate) fn required_format(&self) -> Format {
-        if self.floating_ips.iter().any(FloatingIpSpec::is_of_format_17) {
+        if self.is_of_format_17() {
             Format::EXCLUSIONS
         } else if !self.media.enabled {
             Format::RECORDS
@@ -191,6 +196,13 @@ impl ClusterSpec {
         } else {
             Format::FIRST
         }
+    }
+
+    /// Whether it uses a setting of [`Format::EXCLUSIONS`].
+    fn is_of_format_17(&self) -> bool {
+        self.floating_ips.iter().any(FloatingIpSpec::is_of_format_17)
+            || !self.tcp_routes.is_empty()
+            || self.upstreams.iter().any(|upstream| upstream.is_tcp() || upstream.health.protocol.is_some())
     }
 
     /// Whether it uses a setting of [`Format::GATEWAY`].

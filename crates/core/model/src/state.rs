@@ -428,6 +428,12 @@ impl State {
         owner_site.into_iter().chain(rest.filter(|site| Some(*site) != owner_site)).cloned().collect()
     }
 
+    /// Whether an upstream is unhealthy in a route that uses only a primary. That is normal.
+    pub fn is_not_primary(&self, upstream: &UpstreamName) -> bool {
+        self.verdict(upstream) == Verdict::Unhealthy
+            && self.spec.as_ref().is_some_and(|spec| spec.may_be_replica(upstream))
+    }
+
     /// The upstreams of a site with a given verdict.
     pub fn upstreams_at<'a>(
         &'a self,

@@ -68,6 +68,9 @@ pub struct NodeConfig {
     /// The endpoint at which meeting instances can also query their `announcedIp`.
     #[serde(default)]
     pub announce: Option<AnnounceConfig>,
+    /// Another program on this host that uses the floating IPs, such as a UDP server.
+    #[serde(default)]
+    pub program: Option<ProgramConfig>,
     /// Credentials for the session store.
     #[serde(default)]
     pub sessions: SessionsConfig,
@@ -128,6 +131,22 @@ pub struct InstanceConfig {
     #[schemars(with = "Option<String>")]
     #[schemars(extend("x-secret" = "value"))]
     pub restart: Option<CommandLine>,
+}
+
+/// Another program that uses the floating IPs.
+#[derive(Debug, Clone, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ProgramConfig {
+    /// Command that succeeds while this host could serve. It runs once a second, also on a standby, for at most 5 s.
+    #[serde(default)]
+    #[schemars(with = "Option<String>")]
+    #[schemars(extend("x-secret" = "value"))]
+    pub check: Option<CommandLine>,
+    /// Command that learns whether this host owns an address, at the start and after each change. It is repeated until it succeeds.
+    #[serde(default)]
+    #[schemars(with = "Option<String>")]
+    #[schemars(extend("x-secret" = "value"))]
+    pub on_change: Option<CommandLine>,
 }
 
 /// A program and its arguments in shell syntax. No shell runs it.

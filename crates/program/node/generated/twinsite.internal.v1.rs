@@ -91,6 +91,9 @@ pub struct ReportRequest {
     /// The node's running or recent time without a quorum.
     #[prost(message, optional, tag = "53")]
     pub quorum_gap: ::core::option::Option<ReportedQuorumGap>,
+    /// Whether another program uses the addresses on the host.
+    #[prost(bool, tag = "54")]
+    pub has_program: bool,
 }
 /// A time in which a node knew of no quorum and served no address.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

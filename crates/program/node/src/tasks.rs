@@ -22,6 +22,7 @@
 mod address;
 mod api;
 mod assembly;
+mod command;
 mod drills;
 mod exclusions;
 mod founding;

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use twinsite_api::v1::r#move::To;
 use twinsite_api::{Client, WatchMessage, convert, v1};
 use twinsite_model::{
-    ClusterSpec, DrillId, FloatingIpName, Generation, MoveKind, NodeId, NodeName, Revision, SiteName,
+    ClusterSpec, DrillId, Event, FloatingIpName, Generation, MoveKind, NodeId, NodeName, Revision, SiteName,
     UpstreamName, Verdict,
 };
 
@@ -23,19 +23,23 @@ pub struct DrillApi {
     nodes: Vec<(NodeName, NodeId)>,
     /// The floating IP; `None` selects the only one.
     ip: Option<FloatingIpName>,
+    /// The second entrances of that address. Their owners and tokens are not those of the drill.
+    entrances: Vec<FloatingIpName>,
 }
 
 impl DrillApi {
     /// Wraps a client of a cluster on this machine.
     pub fn local(client: Client, spec: &ClusterSpec) -> Self {
         let nodes = spec.nodes.iter().map(|node| (node.name.clone(), node.id)).collect();
-        Self { client, nodes, ip: None }
+        let joining = spec.floating_ips.iter().filter(|ip| ip.joins.is_some());
+        Self { client, nodes, ip: None, entrances: joining.map(|ip| ip.name.clone()).collect() }
     }
 
     /// Wraps a client of a cluster with this specification, for one of its floating IPs.
     pub fn of(client: Client, spec: &ClusterSpec, ip: FloatingIpName) -> Self {
-        let nodes = spec.nodes.iter().map(|node| (node.name.clone(), node.id)).collect();
-        Self { client, nodes, ip: Some(ip) }
+        let mut api = Self::local(client, spec);
+        api.entrances.retain(|entrance| *entrance != ip);
+        Self { ip: Some(ip), ..api }
     }
 
     /// Fetches the current state and the leader's view of health.
@@ -89,8 +93,10 @@ impl DrillApi {
     /// Returns a reason why a switchover to some node would be refused now, if there is one.
     pub async fn obstacle_to_moves(&self) -> Result<Option<String>, ClusterApiError> {
         let state = self.answer().await?.state.unwrap_or_default();
-        if let Some(upstream) =
-            state.upstreams.iter().find(|upstream| upstream.verdict() != v1::Verdict::Healthy)
+        if let Some(upstream) = state
+            .upstreams
+            .iter()
+            .find(|upstream| upstream.verdict() != v1::Verdict::Healthy && !upstream.tcp)
         {
             return Ok(Some(format!("{} is not healthy ({})", upstream.name, upstream.evidence.join("; "))));
         }
@@ -143,10 +149,12 @@ impl ClusterApi for DrillApi {
             let now = self.client.state().await.map_err(refused)?;
             let mut messages = self.client.watch(Some(Revision(now.revision))).await.map_err(refused)?;
             let (sender, receiver) = mpsc::channel(QUEUE);
+            let entrances = self.entrances.clone();
+            let is_own = move |event: &Event| event.floating_ip().is_none_or(|ip| !entrances.contains(ip));
             tokio::spawn(async move {
                 while let Some(message) = messages.recv().await {
                     let WatchMessage::Change { revision, at, events } = message else { continue };
-                    for event in events {
+                    for event in events.into_iter().filter(&is_own) {
                         if sender.send(DrillEvent { revision, at, event }).await.is_err() {
                             return;
                         }

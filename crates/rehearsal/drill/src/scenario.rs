@@ -103,6 +103,8 @@ pub struct Topology {
     pub provider: Option<ProviderPlan>,
     /// Whether the cluster manages a Redis at each site for meeting servers.
     pub managed_redis: bool,
+    /// Whether the own address of the second site's first node is a second entrance. Half of the participants prefer it.
+    pub second_entrance: bool,
     /// Whether the nodes also serve TLS, with a certificate that every host has.
     pub https: bool,
 }
@@ -129,6 +131,7 @@ impl Default for Topology {
             family: shape.family,
             provider: shape.provider,
             managed_redis: shape.managed_redis,
+            second_entrance: shape.second_entrance,
             https: shape.https,
         }
     }
@@ -147,6 +150,7 @@ impl Topology {
             https: self.https,
             provider: self.provider.clone(),
             managed_redis: self.managed_redis,
+            second_entrance: self.second_entrance,
             ..ClusterShape::default()
         }
     }

@@ -96,6 +96,8 @@ pub struct Layout {
     pub provider: Option<Api>,
     /// Whether the cluster manages a Redis at each site for meeting servers.
     pub managed_redis: bool,
+    /// The node whose own address is a second entrance.
+    pub entrance_node: Option<NodeName>,
     /// Kind of the health probe.
     pub probe: ProbeKind,
 }
@@ -177,6 +179,7 @@ impl Layout {
             block,
             cluster: name(&format!("demo-{block}")),
             profile,
+            entrance_node: shape.second_entrance.then(|| name(&format!("{}-1", sites[1]))),
             sites,
             nodes,
             instances,
@@ -213,6 +216,11 @@ impl Layout {
     /// Returns the HTTP listener on a node's own public address.
     pub fn own_http(&self, node: &NodeLayout) -> SocketAddr {
         SocketAddr::new(self.public_address(node.ip), HTTP_PORT)
+    }
+
+    /// Returns the second entrance, with the HTTP port.
+    pub fn second_entrance(&self) -> Option<SocketAddr> {
+        Some(self.own_http(self.node(self.entrance_node.as_ref()?)?))
     }
 
     /// Returns the address of a node's API.

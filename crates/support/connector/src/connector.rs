@@ -166,7 +166,7 @@ impl Connector {
         timeout: Duration,
     ) -> Result<(Stream, HttpVersion), ConnectError> {
         match target.protocol {
-            UpstreamProtocol::Http => Ok((Stream::Left(stream), HttpVersion::Http1)),
+            UpstreamProtocol::Http | UpstreamProtocol::Tcp => Ok((Stream::Left(stream), HttpVersion::Http1)),
             UpstreamProtocol::Https => {
                 let (config, name) = self.trust.of(target).map_err(ConnectError::Tls)?;
                 let shaken = TlsConnector::from(config).connect(name, stream).await;

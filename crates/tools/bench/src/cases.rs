@@ -25,8 +25,21 @@ pub(crate) struct Case {
 }
 
 impl Case {
+    /// Whether the proxy passes the bytes on without reading HTTP.
+    fn is_tcp(self) -> bool {
+        self.name.starts_with("tcp-")
+    }
+
+    pub(crate) fn runs_with(self, proxy: ProxyKind) -> bool {
+        match proxy {
+            ProxyKind::Twinsite | ProxyKind::Haproxy => true,
+            ProxyKind::Nginx | ProxyKind::Caddy => !self.is_tcp(),
+            ProxyKind::Floor => self.has_floor(),
+        }
+    }
+
     /// The floor cannot translate HTTP/2. Its memory cannot be told apart from the clients', which run the same program.
-    pub(crate) const fn has_floor(self) -> bool {
+    const fn has_floor(self) -> bool {
         !matches!(
             self.what,
             Workload::Requests(Requests { speaks: ClientProtocol::Http2, .. }) | Workload::Idle { .. }
@@ -56,7 +69,7 @@ pub(crate) enum Workload {
 }
 
 /// All cases.
-pub(crate) const CASES: [Case; 16] = [
+pub(crate) const CASES: [Case; 19] = [
     Case {
         name: "small",
         says: "small request",
@@ -133,6 +146,21 @@ pub(crate) const CASES: [Case; 16] = [
         says: "memory of an idle WebSocket, of 5,000, TLS 1.3",
         what: Workload::Idle { connections: 5_000, tls: true },
     },
+    Case {
+        name: "tcp-64",
+        says: "TCP route: message of 64 bytes",
+        what: Workload::Messages { bytes: 64, connections: 64, tls: false },
+    },
+    Case {
+        name: "tcp-10m",
+        says: "TCP route: transfer of 10 MiB",
+        what: Workload::Requests(requests("/10m", 4, ClientProtocol::Http1)),
+    },
+    Case {
+        name: "tcp-idle-5000",
+        says: "TCP route: memory of an idle connection, of 5,000",
+        what: Workload::Idle { connections: 5_000, tls: false },
+    },
 ];
 
 const fn requests(path: &'static str, connections: u32, speaks: ClientProtocol) -> Requests {
@@ -176,6 +204,7 @@ pub(crate) fn measure(
     places: &ListenAddresses,
     lasts: Duration,
 ) -> Result<ProxyMeasurement, BenchError> {
+    let places = &ListenAddresses { is_tcp: case.is_tcp(), ..places.clone() };
     let running = ProxyProcess::start(peer, programs, places, folder)?;
     let processes = running.processes()?;
     let before = cpu_time(&processes);

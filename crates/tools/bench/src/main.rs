@@ -152,7 +152,7 @@ impl Comparison {
             .into_iter()
             .filter(|case| self.case.is_empty() || self.case.iter().any(|name| name == case.name))
             .flat_map(move |case| proxies.map(|peer| (case, peer)))
-            .filter(|(case, peer)| *peer != ProxyKind::Floor || case.has_floor())
+            .filter(|(case, peer)| case.runs_with(*peer))
             .filter(|(_, peer)| self.proxy.is_empty() || self.proxy.contains(peer))
     }
 
@@ -263,6 +263,7 @@ fn free_addresses() -> Result<ListenAddresses, BenchError> {
     let first: u16 =
         blocks.next().ok_or_else(|| BenchError::io("ports")(std::io::ErrorKind::AddrInUse.into()))?;
     Ok(ListenAddresses {
+        is_tcp: false,
         proxy: (public, first).into(),
         upstreams: [at(first + 3), at(first + 4), at(first + 5)],
     })

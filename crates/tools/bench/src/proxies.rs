@@ -63,6 +63,8 @@ impl fmt::Display for ProxyKind {
 pub(crate) struct ListenAddresses {
     pub(crate) proxy: SocketAddr,
     pub(crate) upstreams: [SocketAddr; 3],
+    /// Whether `proxy` is the port of a TCP route.
+    pub(crate) is_tcp: bool,
 }
 
 impl ListenAddresses {
@@ -329,6 +331,13 @@ fn haproxy(places: &ListenAddresses, home: &Path) -> String {
     for (number, one) in places.upstreams.iter().enumerate() {
         servers += &format!("  server s{number} {one} check inter 1s\n");
     }
+    if places.is_tcp {
+        return format!(
+            "global\n  nbthread 1\n  maxconn 9500\nlisten public\n  mode tcp\n  bind {}\n  timeout connect 2s\n  timeout client 600s\n  \
+             timeout server 600s\n  balance source\n  hash-type consistent\n{servers}",
+            places.proxy
+        );
+    }
     format!(
         "global
   nbthread 1
@@ -407,11 +416,18 @@ key = "node.key"
 
 /// The clients use a floating IP, as real ones do. So each read and write checks the lease.
 fn cluster(places: &ListenAddresses, home: &Path) -> String {
+    let protocol = if places.is_tcp { "tcp" } else { "http" };
     let numbered = places.upstreams.iter().enumerate();
     let upstreams = numbered.map(|(number, one)| {
-        format!("[[upstream]]\nname = \"meet-{number}\"\nsite = \"gra\"\naddress = \"{one}\"\n\n")
+        format!("[[upstream]]\nname = \"meet-{number}\"\nsite = \"gra\"\naddress = \"{one}\"\nprotocol = \"{protocol}\"\n\n")
     });
     let (ip, port) = (Ipv4Addr::LOCALHOST, places.proxy.port());
+    let (ports, route) = if places.is_tcp {
+        let route = format!("[[tcp_route]]\nport = {port}\nupstreams = [\"meet-0\", \"meet-1\", \"meet-2\"]");
+        (format!("{}, {port}", port + 8), route)
+    } else {
+        (port.to_string(), "[[route]]".to_owned())
+    };
     format!(
         r#"version = 1
 cluster = "bench"
@@ -435,7 +451,7 @@ http = ["{ip}:{}"]
 name = "public"
 provider = "loopback"
 address = "{floating}"
-ports = [{port}, {tls}]
+ports = [{ports}, {tls}]
 tls_ports = [{tls}]
 sites = ["gra"]
 
@@ -444,7 +460,7 @@ name = "bench"
 chain = "{home}/tls.pem"
 key = "{home}/tls.key"
 
-{}[[route]]
+{}{route}
 name = "all"
 balance = "ip_hash"
 "#,

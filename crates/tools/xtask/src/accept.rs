@@ -163,6 +163,9 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
     if wanted.contains(&"packages") {
         prerequisites::for_packages();
     }
+    if wanted.contains(&"strict") {
+        prerequisites::for_services();
+    }
     let mut planned = Vec::new();
     for part in wanted {
         let (report, mut jobs) = (Report::open(part, arguments.again), jobs(part, arguments.freezes)?);

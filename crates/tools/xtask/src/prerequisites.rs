@@ -63,6 +63,17 @@ pub fn for_tests() -> Result<(), TaskError> {
     Ok(())
 }
 
+/// Fetches the real servers behind the TCP routes of tier 3.
+pub fn for_services() {
+    ensure_all(&[
+        ("turnserver", "coturn"),
+        ("psql", "postgresql"),
+        ("etcd", "etcd-server"),
+        ("patroni", "patroni"),
+        ("/usr/lib/python3/dist-packages/etcd/__init__.py", "python3-etcd"),
+    ]);
+}
+
 /// Fetches what the tests of the package, the image and the playbooks need.
 pub fn for_packages() {
     ensure_all(&[("ansible-playbook", "ansible-core"), ("buildah", "buildah")]);

@@ -22,8 +22,9 @@ const NODEJS: &str = "20.20.2";
 const NPM: &str = "10.9.2";
 
 /// Debian packages that work without an installation. Every package that has a service is among them.
-const UNPACKABLE: [&str; 15] = [
+const UNPACKABLE: [&str; 16] = [
     "caddy",
+    "coturn",
     "haproxy",
     "jq",
     "keepalived",

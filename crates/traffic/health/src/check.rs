@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use twinsite_connector::{ConnectTarget, Connector, LocalShortage, Purpose};
-use twinsite_model::spec::{HealthSpec, ProbeKind, ProbeSettings};
+use twinsite_model::spec::{HealthSpec, ProbeKind, ProbeSettings, UpstreamProtocol};
 
 /// A Socket.IO handshake without a room: the server answers and forgets it.
 const HANDSHAKE_PATH: &str = "/socket.io/?EIO=4&transport=polling";
@@ -99,7 +99,12 @@ impl Checker {
         if let (Some(port), Some((host, _))) = (settings.port, service.rsplit_once(':')) {
             target.address = format!("{host}:{port}");
         }
-        let (timeout, handshake, cookies) = (health.timeout.0, health.socket_io, CookieJar::default());
+        let is_tcp = target.protocol == UpstreamProtocol::Tcp;
+        // The health port of another protocol belongs to another server.
+        target.proxy_protocol = target.proxy_protocol.filter(|_| !is_tcp || target.address == service);
+        target.protocol = settings.protocol.unwrap_or(target.protocol);
+        let (timeout, handshake, cookies) =
+            (health.timeout.0, health.socket_io && !is_tcp, CookieJar::default());
         Self { connector, service, target, settings, timeout, handshake, cookies, etag: None, late_streak: 0 }
     }
 

@@ -41,7 +41,7 @@ pub struct UpstreamTarget {
 impl UpstreamTarget {
     /// Creates the target for an upstream of the specification.
     pub fn of(spec: &UpstreamSpec) -> Self {
-        Self { name: spec.name.clone(), target: ConnectTarget::of(spec), overrides: spec.health.clone() }
+        Self { name: spec.name.clone(), target: ConnectTarget::of(spec), overrides: spec.probe_overrides() }
     }
 }
 

@@ -253,6 +253,7 @@ async fn an_upstream_has_its_own_path_host_port_and_status() {
         path: Some("/up?full=1".to_owned()),
         host: Some("app.example.org".to_owned()),
         port: admin.address.rsplit(':').next().unwrap().parse().ok(),
+        protocol: None,
         status: vec![401],
     };
     let target = UpstreamTarget { overrides, ..target(&service.address) };

@@ -2,6 +2,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod client_body;
+pub(crate) mod client_hello;
 pub(crate) mod client_io;
 pub(crate) mod client_socket;
 pub(crate) mod client_stream;
@@ -16,6 +17,7 @@ pub(crate) mod last_clients;
 pub(crate) mod lease_check;
 pub(crate) mod listeners;
 mod outbox;
+pub(crate) mod port_role;
 mod proxy_protocol;
 pub(crate) mod read_ahead;
 pub(crate) mod rejections;

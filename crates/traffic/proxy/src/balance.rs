@@ -8,8 +8,7 @@ pub(crate) mod room_name;
 pub(crate) mod rooms;
 pub(crate) mod sticky;
 
-use crate::route::table::{Route, RoutingTable, Upstream};
-use http::HeaderValue;
+use crate::route::table::{Route, RoutingTable, Selection, Upstream};
 use std::cell::Cell;
 use std::sync::atomic::Ordering;
 use twinsite_model::spec::Balance;
@@ -27,27 +26,27 @@ impl RoundRobin {
     }
 }
 
-/// Chooses an upstream for a request without a room, skipping those already `tried`.
+/// Chooses an upstream for a connection, or for a request without a room, skipping those already `tried`.
 ///
 /// An upstream that this node has ejected is chosen only if no other is left. `client` is the client's address as text.
 pub(crate) fn choose<'a>(
     table: &'a RoutingTable,
-    route: &'a Route,
+    selection: &'a Selection,
     ip: Option<&FloatingIpName>,
-    client: &HeaderValue,
+    client: &[u8],
     tried: &[UpstreamName],
     turns: &RoundRobin,
 ) -> Option<&'a Upstream> {
     let among = |takes: &dyn Fn(&Upstream) -> bool| {
-        table.tiers(route, ip).find_map(|tier| {
+        table.tiers(selection, ip).find_map(|tier| {
             let upstreams = tier.iter().map(|index| &table.upstreams[*index]);
             let left = upstreams.filter(|upstream| !tried.contains(&upstream.name) && takes(upstream));
-            let chosen = one_of(left.clone(), route, client, turns)?;
+            let chosen = one_of(left.clone(), selection, client, turns)?;
             // A hash promises the same upstream, so its requests wait.
-            if has_room(chosen) || route.balance == Balance::IpHash {
+            if has_room(chosen) || selection.balance == Balance::IpHash {
                 return Some(chosen);
             }
-            one_of(left.filter(|upstream| has_room(upstream)), route, client, turns).or(Some(chosen))
+            one_of(left.filter(|upstream| has_room(upstream)), selection, client, turns).or(Some(chosen))
         })
     };
     if !table.ejects() {
@@ -62,17 +61,17 @@ fn has_room(upstream: &Upstream) -> bool {
 
 fn one_of<'a>(
     left: impl Iterator<Item = &'a Upstream> + Clone,
-    route: &Route,
-    client: &HeaderValue,
+    selection: &Selection,
+    client: &[u8],
     turns: &RoundRobin,
 ) -> Option<&'a Upstream> {
     // Fast path: usually all weights are equal and no upstream is in slow start.
     let alike =
-        !route.is_uneven && left.clone().all(|upstream| upstream.load.slow_start_state.share().is_none());
-    match route.balance {
+        !selection.is_uneven && left.clone().all(|upstream| upstream.load.slow_start_state.share().is_none());
+    match selection.balance {
         Balance::First => left.clone().next(),
-        Balance::IpHash if alike => by_hash(left, client.as_bytes()),
-        Balance::IpHash => by_weighted_hash(left, client.as_bytes()),
+        Balance::IpHash if alike => by_hash(left, client),
+        Balance::IpHash => by_weighted_hash(left, client),
         Balance::RoundRobin if alike => {
             let count = u32::try_from(left.clone().count()).unwrap_or(u32::MAX);
             left.clone().nth(turns.next().checked_rem(count)? as usize)
@@ -101,9 +100,9 @@ pub(crate) fn upstream_for_room<'a>(
     ip: Option<&FloatingIpName>,
     room: RoomKey,
 ) -> Option<&'a Upstream> {
-    let tier = table.tiers(route, ip).next()?;
+    let tier = table.tiers(&route.selection, ip).next()?;
     let upstreams = tier.iter().map(|index| &table.upstreams[*index]);
-    if route.is_uneven {
+    if route.selection.is_uneven {
         // Ignores slow start, because its state differs from node to node.
         return rendezvous::choose_weighted(upstreams, |upstream| address_and_weight(upstream), &room.0);
     }

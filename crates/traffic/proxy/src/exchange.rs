@@ -188,8 +188,15 @@ impl Exchange {
                     if tried.is_empty() { RequestError::NoUpstream } else { RequestError::Unreachable };
                 let ip = self.finish.context.group.authority.as_ref().map(|authority| authority.ip());
                 let key = self.request.choice.as_ref().and_then(|choice| choice.hash_key.as_ref());
-                choose(table, route, ip, key.unwrap_or(&self.request.address), &tried, &core.turns)
-                    .ok_or(none)?
+                choose(
+                    table,
+                    &route.selection,
+                    ip,
+                    key.unwrap_or(&self.request.address).as_bytes(),
+                    &tried,
+                    &core.turns,
+                )
+                .ok_or(none)?
             };
             self.attached.upstream = Some(next.load.open(false));
             self.has_failed.set(false);
@@ -453,7 +460,7 @@ impl Exchange {
         };
         // Register the tunnel before checking the room, so that no move is missed between the two.
         let mut tunnel =
-            Tunnel::new(&self.finish, upstream, self.request.room, route.tunnel_idle_timeout, kind);
+            Tunnel::of_upgrade(&self.finish, upstream, self.request.room, route.tunnel_idle_timeout, kind);
         if let Some(room) = self.request.room
             && !self.request.has_body
             && core.rooms.remembered(room).is_some_and(|place| place != upstream.name)

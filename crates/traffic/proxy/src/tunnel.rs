@@ -1,50 +1,38 @@
-//! Tunnels for WebSockets and other upgrades. A tunnel copies bytes in both directions until one side closes,
-//! both are idle, or this node must close it.
+//! Tunnels for WebSockets, other upgrades and TCP routes. A tunnel copies bytes in both directions until both sides
+//! have closed, both are idle, or this node must close it.
 
+mod copy;
 mod frames;
+pub(crate) mod tcp;
 pub(crate) mod upgrade;
 
-use crate::accept::client_stream::ClientStream;
 use crate::accept::fair_share::WorkGuard;
 use crate::accept::group::{CloseMode, CountGuard, CounterKind, Phase, cut_off};
 use crate::accept::http1_client_io::Http1ClientIo;
-use crate::accept::read_ahead::read_and;
-use crate::balance::live_rooms::{CloseReason, CloseSignal, LiveRoom};
+use crate::balance::live_rooms::{CloseReason, LiveRoom};
 use crate::closing::Work;
 use crate::exchange::http1::Http1Connection;
 use crate::observe::outcomes::TunnelClient;
 use crate::respond::finish::ResponseFinalizer;
-use crate::route::table::{Upstream, UpstreamGuard, UpstreamLoad};
-use crate::runtime::context::ConnectionGuard;
-use crate::runtime::memory::{Charge, MemoryAccount};
+use crate::route::table::{Upstream, UpstreamGuard};
+use crate::runtime::context::{ConnectionGuard, Context};
+use crate::runtime::memory::MemoryAccount;
 use crate::runtime::poll_on_wake::poll_on_wake;
 use crate::runtime::timers::coarse_now;
-use bytes::Bytes;
-use frames::{FrameBoundary, GOING_AWAY, SERVICE_RESTART};
+use copy::Relay;
+use frames::{GOING_AWAY, SERVICE_RESTART};
 use hyper::upgrade::{OnUpgrade, Parts};
 use hyper_util::rt::TokioIo;
 use std::future::poll_fn;
-use std::io;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context as Waker, Poll, ready};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until, timeout};
-use twinsite_connector::Stream;
+use tokio::time::{Instant, sleep_until};
 use twinsite_model::RoomKey;
 use upgrade::UpgradeKind;
-
-/// Number of reads and writes in one direction before the other gets its turn. Both together stay well below
-/// tokio's task budget, so that a busy stream cannot starve timers or close signals.
-const STEPS_MAX: usize = 8;
-/// How long to wait for the end of a frame before a tunnel is closed in the middle of it.
-const FRAME_TIMEOUT: Duration = Duration::from_millis(100);
-/// How long a client may take to answer a close.
-const GOODBYE: Duration = Duration::from_millis(50);
 
 /// Why a tunnel ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,6 +65,10 @@ impl EndReason {
         }
     }
 
+    fn count(self) {
+        metrics::counter!("twinsite_tunnels_ended_total", "why" => self.as_str()).increment(1);
+    }
+
     const fn as_str(self) -> &'static str {
         match self {
             Self::Closed => "closed",
@@ -105,7 +97,7 @@ enum Event {
 
 /// A tunnel that is about to start. It is counted from its creation, so that it is never untracked.
 pub(crate) struct Tunnel {
-    kind: UpgradeKind,
+    is_websocket: bool,
     idle: Duration,
     phases: watch::Receiver<Phase>,
     given_up: watch::Receiver<bool>,
@@ -121,17 +113,11 @@ pub(crate) struct Tunnel {
 }
 
 impl Tunnel {
-    pub(crate) fn new(
-        ResponseFinalizer { core, context, outcome_key, .. }: &ResponseFinalizer,
-        upstream: &Upstream,
-        room: Option<RoomKey>,
-        idle: Duration,
-        kind: UpgradeKind,
-    ) -> Self {
+    fn new(context: &Context, upstream: &Upstream, idle: Duration) -> Self {
         context.waiting.memory.state.is_tunnel.store(true, Ordering::Relaxed);
         Self {
             _work: context.place.permit.share.begin(Work::Tunnel),
-            kind,
+            is_websocket: false,
             idle,
             phases: context.group.phases(),
             given_up: upstream.load.given_up.subscribe(),
@@ -139,11 +125,26 @@ impl Tunnel {
             memory: Arc::clone(&context.waiting.memory),
             is_late: context.group.is_leaving(),
             _as_open: context.group.count(CounterKind::Tunnel),
-            _as_served: outcome_key.map(|key| core.outcomes.open_tunnel(key.client)),
+            _as_served: None,
             opened: upstream.load.open(true),
-            live: room.map(|room| {
-                core.live.register(room, &upstream.name, Some(context.client.ip().to_canonical()))
-            }),
+            live: None,
+        }
+    }
+
+    /// Creates the tunnel that follows an HTTP request.
+    pub(crate) fn of_upgrade(
+        ResponseFinalizer { core, context, outcome_key, .. }: &ResponseFinalizer,
+        upstream: &Upstream,
+        room: Option<RoomKey>,
+        idle: Duration,
+        kind: UpgradeKind,
+    ) -> Self {
+        let client = Some(context.client.ip().to_canonical());
+        Self {
+            is_websocket: kind == UpgradeKind::WebSocket,
+            _as_served: outcome_key.map(|key| core.outcomes.open_tunnel(key.client)),
+            live: room.map(|room| core.live.register(room, &upstream.name, client)),
+            ..Self::new(context, upstream, idle)
         }
     }
 
@@ -164,7 +165,7 @@ impl Tunnel {
             let Some(mut copy) = Box::pin(self.connect(client, upstream)).await else { return };
             let ended = self.relay(&mut copy).await;
             drop(copy); // close both sockets before they stop counting
-            metrics::counter!("twinsite_tunnels_ended_total", "why" => ended.as_str()).increment(1);
+            ended.count();
         }
     }
 
@@ -181,26 +182,13 @@ impl Tunnel {
             tracing::error!("upgrade on an unknown connection type");
             return None;
         };
-        let (client, from_client) = io.into_inner().into_parts(read_buf);
-        Some(Relay {
-            client,
-            upstream,
-            to_upstream: Direction::new(from_client),
-            to_client: Direction::new(from_upstream),
-            unsent: self.memory.charge(0),
-            boundary: (self.kind == UpgradeKind::WebSocket).then(FrameBoundary::default),
-            active: coarse_now(),
-            holding_back: false,
-            upwards_first: true,
-            load: Arc::clone(&self.opened.load),
-            in_room: self.live.as_ref().map(|live| Arc::clone(&live.close_signal)),
-        })
+        Some(Relay::new(self, io.into_inner().into_parts(read_buf), (upstream, from_upstream)))
     }
 
     /// Copies bytes, and then sends the close frame that the reason for the end requires.
     async fn relay(&mut self, copy: &mut Relay) -> EndReason {
         let ended = self.carry(copy).await;
-        if let Some(goodbye) = ended.close_frame().filter(|_| self.kind == UpgradeKind::WebSocket) {
+        if let Some(goodbye) = ended.close_frame().filter(|_| self.is_websocket) {
             tokio::select! {
                 biased;
                 () = cut_off(&mut self.phases) => {}
@@ -285,283 +273,5 @@ async fn close_requested(live: Option<&LiveRoom>) -> CloseReason {
     match live {
         Some(live) => live.close_signal.wait().await,
         None => std::future::pending().await,
-    }
-}
-
-/// The two connections of a tunnel and the data in transit between them.
-struct Relay {
-    client: ClientStream,
-    upstream: Stream,
-    to_upstream: Direction,
-    to_client: Direction,
-    /// Counts what the two ends have not read.
-    unsent: Charge,
-    /// The client's position in the frame stream; `None` for other protocols than WebSocket.
-    boundary: Option<FrameBoundary>,
-    /// Time of the last data from either side, by [`coarse_now`].
-    active: Duration,
-    /// Stop reading from the upstream once the client is at a frame boundary.
-    holding_back: bool,
-    /// Which direction has the first turn.
-    upwards_first: bool,
-    load: Arc<UpstreamLoad>,
-    in_room: Option<Arc<CloseSignal>>,
-}
-
-impl Relay {
-    /// Copies as much as possible. Ready when both directions are done.
-    fn poll(&mut self, cx: &mut Waker<'_>) -> Poll<io::Result<()>> {
-        let (mut sent, mut received) = (false, false);
-        self.upwards_first = !self.upwards_first;
-        let limit = self.unsent.account().read_limit();
-        (self.to_upstream.read_limit, self.to_client.read_limit) = (limit, limit);
-        let (up, down) = if self.upwards_first {
-            let up = self.poll_up(cx, &mut sent);
-            (up, self.poll_down(cx, &mut received))
-        } else {
-            let down = self.poll_down(cx, &mut received);
-            (self.poll_up(cx, &mut sent), down)
-        };
-        self.unsent.set(self.to_upstream.held_bytes() + self.to_client.held_bytes());
-        if sent || received {
-            self.active = coarse_now();
-        }
-        if received {
-            self.load.loss.received(self.active);
-        }
-        if let Some(in_room) = self.in_room.take_if(|_| self.to_upstream.read_ended) {
-            in_room.client_left.store(true, Ordering::Relaxed);
-        }
-        match (up, down) {
-            (Poll::Ready(Err(error)), _) | (_, Poll::Ready(Err(error))) => Poll::Ready(Err(error)),
-            (Poll::Ready(Ok(())), Poll::Ready(Ok(()))) => Poll::Ready(Ok(())),
-            _ => Poll::Pending,
-        }
-    }
-
-    fn poll_up(&mut self, cx: &mut Waker<'_>, moved: &mut bool) -> Poll<io::Result<()>> {
-        self.to_upstream.poll(cx, &mut self.client, &mut self.upstream, moved, |_| true)
-    }
-
-    fn poll_down(&mut self, cx: &mut Waker<'_>, moved: &mut bool) -> Poll<io::Result<()>> {
-        let (boundary, holding_back) = (&mut self.boundary, self.holding_back);
-        self.to_client.poll(cx, &mut self.upstream, &mut self.client, moved, |bytes| {
-            let Some(boundary) = boundary else { return true };
-            boundary.take(bytes);
-            !holding_back || !boundary.is_between_frames()
-        })
-    }
-
-    fn is_between_frames(&self) -> bool {
-        self.boundary.as_ref().is_some_and(FrameBoundary::is_between_frames) && self.to_client.is_empty()
-    }
-
-    /// Sends this close frame at a frame boundary, so that the client reconnects. Then waits briefly for the
-    /// client to close, because a reset would overtake the frame.
-    async fn send_close_frame(&mut self, close: [u8; 4]) {
-        self.holding_back = true;
-        let between = poll_fn(|cx| {
-            if self.is_between_frames() {
-                return Poll::Ready(true);
-            }
-            match self.poll(cx) {
-                Poll::Ready(_) => Poll::Ready(false),
-                Poll::Pending if self.is_between_frames() => Poll::Ready(true),
-                Poll::Pending => Poll::Pending,
-            }
-        });
-        if !matches!(timeout(FRAME_TIMEOUT, between).await, Ok(true)) {
-            return;
-        }
-        let goodbye = async {
-            self.client.write_all(&close).await?;
-            self.client.flush().await?;
-            self.client.shutdown().await?;
-            let mut sink = [0; 512];
-            while self.client.read(&mut sink).await? > 0 {}
-            io::Result::Ok(())
-        };
-        let _unanswered = timeout(GOODBYE, goodbye).await;
-    }
-}
-
-/// One direction: from a reader to a writer.
-struct Direction {
-    /// Bytes that were read and not yet written.
-    rest: Bytes,
-    /// Size of the last read, whose buffer `rest` keeps.
-    last_read: usize,
-    read_limit: Option<usize>,
-    read_ended: bool,
-    /// Whether TLS may still buffer written bytes.
-    unflushed: bool,
-    done: bool,
-}
-
-impl Direction {
-    /// `first` was read ahead during the handshake.
-    fn new(first: Bytes) -> Self {
-        // Even an empty slice of the handshake buffer would keep that buffer alive as long as the tunnel.
-        let rest = if first.is_empty() { Bytes::new() } else { first };
-        Self {
-            last_read: rest.len(),
-            read_limit: None,
-            rest,
-            read_ended: false,
-            unflushed: false,
-            done: false,
-        }
-    }
-
-    fn is_empty(&self) -> bool {
-        self.rest.is_empty()
-    }
-
-    /// Returns the memory of the data that waits here, and of its copy in TLS.
-    fn held_bytes(&self) -> usize {
-        if self.is_empty() && !self.unflushed { 0 } else { 2 * self.last_read }
-    }
-
-    /// Copies bytes as far as both sides allow. `wrote` receives the written bytes and returns whether to continue.
-    fn poll(
-        &mut self,
-        cx: &mut Waker<'_>,
-        reader: &mut (impl AsyncRead + Unpin),
-        writer: &mut (impl AsyncWrite + Unpin),
-        moved: &mut bool,
-        mut wrote: impl FnMut(&[u8]) -> bool,
-    ) -> Poll<io::Result<()>> {
-        for _ in 0..STEPS_MAX {
-            if self.done {
-                return Poll::Ready(Ok(()));
-            }
-            if !self.is_empty() {
-                let count = ready!(write(cx, writer, &self.rest))?;
-                (*moved, self.unflushed) = (true, true);
-                // An empty rest would keep its buffer.
-                let is_all = count == self.rest.len();
-                let taken = if is_all { std::mem::take(&mut self.rest) } else { self.rest.split_to(count) };
-                if !wrote(&taken) && self.is_empty() {
-                    return Poll::Pending; // the caller requested the pause and checks the state itself
-                }
-                continue;
-            }
-            if self.unflushed {
-                ready!(Pin::new(&mut *writer).poll_flush(cx))?;
-                self.unflushed = false;
-            }
-            if self.read_ended {
-                ready!(Pin::new(&mut *writer).poll_shutdown(cx))?;
-                self.done = true;
-                continue;
-            }
-            let goes_on = read_and(cx, reader, self.read_limit, |cx, read| {
-                self.pass_on(cx, read, writer, moved, &mut wrote)
-            });
-            if !ready!(goes_on)? && self.is_empty() {
-                return Poll::Pending;
-            }
-        }
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    }
-
-    /// Writes the bytes just read and buffers the remainder. Returns whether to continue.
-    fn pass_on(
-        &mut self,
-        cx: &mut Waker<'_>,
-        mut read: &[u8],
-        writer: &mut (impl AsyncWrite + Unpin),
-        moved: &mut bool,
-        wrote: &mut impl FnMut(&[u8]) -> bool,
-    ) -> Poll<io::Result<bool>> {
-        (self.read_ended, self.last_read) = (read.is_empty(), read.len());
-        *moved |= !read.is_empty();
-        let mut goes_on = true;
-        while !read.is_empty() {
-            let Poll::Ready(written) = write(cx, writer, read) else {
-                self.rest = Bytes::copy_from_slice(read);
-                return Poll::Pending;
-            };
-            let (taken, left) = read.split_at(written?);
-            self.unflushed = true;
-            goes_on = wrote(taken);
-            read = left;
-        }
-        Poll::Ready(Ok(goes_on))
-    }
-}
-
-/// Writes at least one byte.
-fn write(
-    cx: &mut Waker<'_>,
-    writer: &mut (impl AsyncWrite + Unpin),
-    bytes: &[u8],
-) -> Poll<io::Result<usize>> {
-    match ready!(Pin::new(writer).poll_write(cx, bytes))? {
-        0 => Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-        count => Poll::Ready(Ok(count)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::accept::read_ahead::READ_BYTES;
-    use tokio::io::ReadBuf;
-
-    /// A stream that is always readable and always writable.
-    struct EndlessStream;
-
-    impl AsyncRead for EndlessStream {
-        fn poll_read(self: Pin<&mut Self>, _: &mut Waker<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-            let room = buf.remaining();
-            buf.initialize_unfilled().fill(0x5a);
-            buf.advance(room);
-            Poll::Ready(Ok(()))
-        }
-    }
-
-    impl AsyncWrite for EndlessStream {
-        fn poll_write(self: Pin<&mut Self>, _: &mut Waker<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-            Poll::Ready(Ok(buf.len()))
-        }
-
-        fn poll_flush(self: Pin<&mut Self>, _: &mut Waker<'_>) -> Poll<io::Result<()>> {
-            Poll::Ready(Ok(()))
-        }
-
-        fn poll_shutdown(self: Pin<&mut Self>, _: &mut Waker<'_>) -> Poll<io::Result<()>> {
-            Poll::Ready(Ok(()))
-        }
-    }
-
-    struct WakeRecorder(std::sync::atomic::AtomicBool);
-
-    impl std::task::Wake for WakeRecorder {
-        fn wake(self: Arc<Self>) {
-            self.0.store(true, Ordering::Relaxed);
-        }
-    }
-
-    #[test]
-    fn a_busy_stream_yields_to_other_tasks() {
-        let woken = Arc::new(WakeRecorder(false.into()));
-        let waker = Arc::clone(&woken).into();
-        let mut direction = Direction::new(Bytes::from_static(b"read ahead"));
-        let (mut moved, mut written) = (false, 0);
-        let turn = direction.poll(
-            &mut Waker::from_waker(&waker),
-            &mut EndlessStream,
-            &mut EndlessStream,
-            &mut moved,
-            |bytes| {
-                written += bytes.len();
-                true
-            },
-        );
-        assert!(turn.is_pending() && moved);
-        assert!(written > READ_BYTES && written < STEPS_MAX * READ_BYTES, "{written}");
-        assert!(woken.0.load(Ordering::Relaxed), "there is more to do");
     }
 }

@@ -171,6 +171,8 @@ fn upstreams(state: &State, spec: &ClusterSpec) -> Vec<v1::UpstreamState> {
             revision: state.revision_of(&StateObject::Upstream(upstream.name.clone())).0,
             evidence_age_ms: None,
             invalid_announcement: None,
+            tcp: upstream.is_tcp(),
+            not_primary: state.is_not_primary(&upstream.name),
             drain: state.drains.get(&upstream.name).map(|drain| v1::Drain {
                 since_ms: drain.since.0,
                 by: drain.by.clone(),
@@ -181,6 +183,7 @@ fn upstreams(state: &State, spec: &ClusterSpec) -> Vec<v1::UpstreamState> {
             announced_since_ms: announced.map_or(0, |record| record.since.0),
             expected_ip: state
                 .expected_announcement(&upstream.site)
+                .filter(|_| !upstream.is_tcp())
                 .map(|address| address.to_string())
                 .unwrap_or_default(),
         }

@@ -37,6 +37,7 @@ impl<'a> AlarmFields<'a> {
             }
             Alarm::NodeDegraded { node, why, .. }
             | Alarm::RequestsFail { node, why }
+            | Alarm::ProgramFails { node, why }
             | Alarm::RedisImpaired { node, why } => Self::detail(why.clone()).at(*node),
             Alarm::ProviderUnable { ip, node } => Self::about(ip).at(*node),
             Alarm::MediaLost { ip, upstreams } => {
@@ -44,6 +45,7 @@ impl<'a> AlarmFields<'a> {
                 Self { detail: Some(format!("unreachable: {}", upstreams.join(", "))), ..Self::about(ip) }
             }
             Alarm::EntranceClosed { ip, why, .. } => Self { detail: Some(why.clone()), ..Self::about(ip) },
+            Alarm::TcpRouteDown { route } => Self::detail(format!("route {route}")),
             Alarm::SiteUnhealthy { site } => Self::detail(format!("site {site}")),
             Alarm::RedisMissing => Self::default(),
             Alarm::RedisAlone { node } => Self::default().at(*node),

@@ -65,6 +65,7 @@ pub struct ProxyFacts {
     pub stranded_tunnels: u32,
     pub carried: u32,
     pub relays: bool,
+    pub has_program: bool,
     pub is_full: bool,
 }
 
@@ -138,6 +139,7 @@ impl<M: NodeRuntime, P: PeerRpc, H: HostObservations> ProbeSource for ReportBuil
                 stranded_tunnels: proxy.stranded_tunnels,
                 carried: proxy.carried,
                 relays: proxy.relays,
+                has_program: proxy.has_program,
                 is_full: proxy.is_full,
                 is_busy,
             },

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_model::{FloatingIpName, State};
 
-/// Time without a quorum after which a closed entrance opens. The first may be lost, and nobody could order it.
+/// Time without a quorum after which a closed entrance opens. The first may be lost, and no leader could order it.
 const CLOSED_WITHOUT_QUORUM: Duration = Duration::from_mins(1);
 
 /// Whether the state has a running closure.

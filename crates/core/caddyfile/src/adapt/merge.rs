@@ -107,6 +107,7 @@ impl AdaptedConfig {
             certificates: Vec::new(),
             acme: None,
             routes: Vec::new(),
+            tcp_routes: Vec::new(),
             health: HealthSpec::default(),
             media: MediaSpec::default(),
             sessions: SessionsSpec::default(),

@@ -94,7 +94,7 @@ fn may_close_beside(view: &View<'_>, first: &FloatingIpSpec) -> bool {
         && !DisabledRules::for_thread().has(DisabledRule::EntranceNeverCloses)
 }
 
-/// `working`: the time for which nothing has cut the entrance off.
+/// `working`: the time for which the entrance has not been cut off.
 fn reason_to_open(
     view: &View<'_>,
     first: &FloatingIpSpec,

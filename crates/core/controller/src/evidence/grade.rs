@@ -39,7 +39,7 @@ pub(crate) fn drawback(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Op
 
 /// Returns the worst effect on the clients of an address.
 pub(crate) fn impact(view: &View<'_>, ip: &FloatingIpSpec) -> Impact {
-    if view.state.closure(&ip.name).is_some() {
+    if view.refuses_probes(&ip.name) {
         return Impact::Served;
     }
     let Some(owner) = view.owner(&ip.name) else { return Impact::NotServed };
@@ -65,7 +65,7 @@ pub(crate) fn findings(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Ve
     found.retain(|finding| !finding.evidence.is_disabled());
     // The delay for failing probes begins when the carrier is back. A closed entrance refuses them on purpose.
     let has_carrier = found.iter().all(|finding| finding.evidence != Evidence::Path(PathFault::NoCarrier));
-    if has_carrier && view.state.closure(&ip.name).is_none() {
+    if has_carrier && !view.refuses_probes(&ip.name) {
         let from_outside = Outside::of(view, ip).findings(node);
         found.extend(from_outside.into_iter().filter(|finding| !finding.evidence.is_disabled()));
     }
@@ -80,13 +80,14 @@ fn own_findings(view: &View<'_>, ip: &FloatingIpSpec, report: &NodeReport) -> Ve
     let found = [
         unable.map(|why| dead(Evidence::Unable, why)),
         own_path(view, ip, report.node),
-        (view.leader_term.opinions.has_good_vote(report.node) == Some(false)).then(|| {
+        (view.has_good_vote(report.node) == Some(false)).then(|| {
             dead(
                 Evidence::Upstreams,
                 "its own probes find no working upstream; `twinsite upstream list` has their errors",
             )
         }),
         report.faults.get(&FaultKind::Files).map(|why| impaired(Evidence::Files, why)),
+        report.faults.get(&FaultKind::Program).map(|why| impaired(Evidence::Program, why)),
         site_health::fault(view, ip, report.node).map(|why| impaired(Evidence::Site, &why)),
     ];
     found.into_iter().flatten().collect()

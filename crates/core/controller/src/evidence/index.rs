@@ -52,6 +52,8 @@ pub(crate) struct Index {
     nodes: BTreeMap<NodeId, usize>,
     ips: BTreeMap<FloatingIpName, usize>,
     upstream_sites: Arc<BTreeMap<UpstreamName, SiteName>>,
+    /// They do not count for the health of a site.
+    pub(crate) tcp_upstreams: Arc<BTreeSet<UpstreamName>>,
     health: BTreeMap<SiteName, SiteHealth>,
     owned: BTreeMap<SiteName, u32>,
     announcements: BTreeMap<SiteName, IpAddr>,
@@ -94,13 +96,15 @@ impl Index {
         self.ips = spec.floating_ips.iter().enumerate().map(|(place, ip)| (ip.name.clone(), place)).collect();
         let sites = spec.upstreams.iter().map(|upstream| (upstream.name.clone(), upstream.site.clone()));
         self.upstream_sites = Arc::new(sites.collect());
+        let of_tcp = spec.upstreams.iter().filter(|upstream| upstream.is_tcp());
+        self.tcp_upstreams = Arc::new(of_tcp.map(|upstream| upstream.name.clone()).collect());
         let interval = spec.health.interval_for(spec.upstreams.len());
         self.probe_round = interval.saturating_mul(2).saturating_add(spec.health.timeout.0);
         self.health = spec.sites.iter().map(|site| (site.name.clone(), SiteHealth::default())).collect();
-        for (upstream, site) in self.upstream_sites.iter() {
-            let Some(health) = self.health.get_mut(site) else { continue };
+        for upstream in spec.http_upstreams() {
+            let Some(health) = self.health.get_mut(&upstream.site) else { continue };
             health.upstreams += 1;
-            health.add(state, upstream);
+            health.add(state, &upstream.name);
         }
     }
 
@@ -109,7 +113,7 @@ impl Index {
         let drains = changed_keys(&before.drains, &state.drains);
         let changed: BTreeSet<_> = changed_keys(&before.verdicts, &state.verdicts).chain(drains).collect();
         for upstream in &changed {
-            let site = self.upstream_sites.get(*upstream);
+            let site = self.upstream_sites.get(*upstream).filter(|_| !self.tcp_upstreams.contains(*upstream));
             let Some(health) = site.and_then(|site| self.health.get_mut(site)) else { continue };
             if let Some(counter) = health.counter(before.verdict(upstream)) {
                 *counter -= 1;
@@ -141,13 +145,20 @@ impl Index {
         self.ips.get(name).copied()
     }
 
+    pub(crate) fn has_http_upstreams(&self) -> bool {
+        self.tcp_upstreams.len() < self.upstream_sites.len()
+    }
+
     pub(crate) fn upstream_site(&self, name: &UpstreamName) -> Option<&SiteName> {
         self.upstream_sites.get(name)
     }
 
     /// Returns the address that an upstream should announce.
     pub(crate) fn expected_announcement(&self, upstream: &UpstreamName) -> Option<IpAddr> {
-        self.announcements.get(self.upstream_site(upstream)?).copied()
+        self.announcements
+            .get(self.upstream_site(upstream)?)
+            .copied()
+            .filter(|_| !self.tcp_upstreams.contains(upstream))
     }
 
     /// Returns the upstream counts of a site.

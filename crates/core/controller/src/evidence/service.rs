@@ -31,7 +31,7 @@ pub(crate) enum Failure {
 
 pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
     // The clients of a closed entrance take the first, which has its own judgement.
-    if view.state.closure(&ip.name).is_some() {
+    if view.refuses_probes(&ip.name) {
         return Service::Served(view.now);
     }
     let Some(owner) = view.owner(&ip.name) else { return Service::Down(Failure::Vacant(None)) };
@@ -51,8 +51,7 @@ pub(crate) fn of(view: &View<'_>, ip: &FloatingIpSpec) -> Service {
     // The node's own findings come first, because they name the cause of a silence.
     let findings = grade::findings(view, ip, owner.node).into_iter();
     let worst = findings.min_by_key(|it| (it.impact, it.evidence.is_from_observers()));
-    let is_probed =
-        view.spec.upstreams.is_empty() || view.leader_term.opinions.has_good_vote(owner.node).is_some();
+    let is_probed = view.spec.upstreams.is_empty() || view.has_good_vote(owner.node).is_some();
     match worst {
         // The probes are older than the new owner.
         Some(it) if it.impact < Impact::Lossy && moving_from.is_some() && it.evidence.is_from_observers() => {

@@ -132,9 +132,17 @@ impl HealthVotes {
         Some(self.votes.get(upstream)?.get(&node)?.healthy)
     }
 
-    /// Whether a node finds any upstream healthy; `None` if it has no votes.
-    pub(crate) fn has_good_vote(&self, node: NodeId) -> Option<bool> {
-        self.counts.get(&node).filter(|counts| **counts != [0, 0]).map(|[_, good]| *good > 0)
+    /// Whether a node finds any upstream healthy, besides the `ignored` ones; `None` if it has no such votes.
+    pub(crate) fn has_good_vote<'a>(
+        &self,
+        node: NodeId,
+        ignored: impl Iterator<Item = &'a UpstreamName>,
+    ) -> Option<bool> {
+        let mut counts = *self.counts.get(&node)?;
+        for is_good in ignored.filter_map(|upstream| self.is_good(node, upstream)) {
+            counts[usize::from(is_good)] -= 1;
+        }
+        (counts != [0, 0]).then_some(counts[1] > 0)
     }
 
     /// Schedules a recount of upstreams whose committed verdict changed. A command with an unknown outcome

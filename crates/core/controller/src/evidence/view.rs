@@ -65,7 +65,7 @@ impl<'a> View<'a> {
         let decides = |node: &&NodeId| {
             let gets_clients = sites.len() == 1 && self.site_of(**node) == sites.first().copied();
             // A node that reaches no upstream is at fault itself, and loses the address.
-            gets_clients && self.leader_term.opinions.has_good_vote(**node) == Some(true)
+            gets_clients && self.has_good_vote(**node) == Some(true)
         };
         let all = self.observers();
         let deciding = all.iter().filter(decides).copied().collect();
@@ -116,7 +116,20 @@ impl<'a> View<'a> {
 
     /// Returns the minimum number of healthy upstreams for a site to count as healthy.
     pub(crate) fn healthy_min(&self) -> u32 {
-        self.spec.policy.healthy_upstreams_min
+        if self.index.has_http_upstreams() { self.spec.policy.healthy_upstreams_min } else { 0 }
+    }
+
+    /// Whether a node finds any upstream healthy; `None` if it has no votes. TCP upstreams count only if there are no others.
+    pub(crate) fn has_good_vote(&self, node: NodeId) -> Option<bool> {
+        let ignored = self.index.tcp_upstreams.iter().filter(|_| self.index.has_http_upstreams());
+        self.leader_term.opinions.has_good_vote(node, ignored)
+    }
+
+    /// Whether an entrance is closed, or has opened so recently that its probes still fail.
+    pub(crate) fn refuses_probes(&self, ip: &FloatingIpName) -> bool {
+        let closure = self.state.floating_ips.get(ip).and_then(|known| known.closure.as_ref());
+        let is_recent = |ended| self.wall().since(ended) < crate::report::report_freshness(self.timing);
+        closure.is_some_and(|closure| closure.ended.is_none_or(is_recent))
     }
 
     /// Returns the time by which every live node can have reported since the election.

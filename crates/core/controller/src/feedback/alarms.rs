@@ -51,6 +51,11 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
     for site in view.spec.sites.iter().filter(|site| view.health(&site.name).all_bad()) {
         alarms.insert(Alarm::SiteUnhealthy { site: site.name.clone() });
     }
+    for route in &view.spec.tcp_routes {
+        if route.upstreams.iter().all(|name| view.state.verdict(name) == Verdict::Unhealthy) {
+            alarms.insert(Alarm::TcpRouteDown { route: route.name.clone() });
+        }
+    }
     alarms.extend(redis::alarms(view));
     alarms.extend(lesser_faults(view).chain(probe_warnings(view)));
     let misannounced = (journal::misannounced(view).len() + invalid_announcements(view)) as u32;
@@ -131,7 +136,8 @@ fn node_unable(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Ala
         Evidence::Unable => fault,
         _ if is_owner => return None,
         Evidence::Path(_) => fault,
-        _ => grade::drawback(view, ip, node).filter(|fault| fault.evidence != Evidence::Files)?,
+        _ => grade::drawback(view, ip, node)
+            .filter(|fault| !matches!(fault.evidence, Evidence::Files | Evidence::Program))?,
     };
     Some(Alarm::NodeUnable { ip: ip.name.clone(), node, why: fault.why })
 }
@@ -146,9 +152,13 @@ fn probe_warnings(view: &View<'_>) -> impl Iterator<Item = Alarm> {
 /// Returns an alarm for each lesser fault that a node reports.
 fn lesser_faults<'v>(view: &'v View<'_>) -> impl Iterator<Item = Alarm> + 'v {
     let reports = view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id));
-    reports.flat_map(|report| {
-        report.faults.iter().map(|(kind, why)| match (report.node, *kind, why.clone()) {
+    let is_owner = |node| {
+        view.spec.first_entrances().any(|ip| view.owner(&ip.name).is_some_and(|owner| owner.node == node))
+    };
+    reports.flat_map(move |report| {
+        report.faults.iter().map(move |(kind, why)| match (report.node, *kind, why.clone()) {
             (node, FaultKind::Requests, why) => Alarm::RequestsFail { node, why },
+            (node, FaultKind::Program, why) if is_owner(node) => Alarm::ProgramFails { node, why },
             (node, kind, why) => Alarm::NodeDegraded { node, kind, why },
         })
     })

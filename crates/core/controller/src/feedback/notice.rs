@@ -4,11 +4,11 @@ use crate::moves::rule_result::RuleResult;
 use crate::report::FaultKind;
 use std::time::Duration;
 use strum::IntoStaticStr;
-use twinsite_model::acme::HostNames;
 use twinsite_model::{
     FloatingIpName, HardwareAddress, NodeId, OperationId, OperationKind, Reason, Revision, SiteName, Token,
     UpstreamName, WallTime,
 };
+use twinsite_model::{RouteName, acme::HostNames};
 
 /// A decision to move an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -145,6 +145,14 @@ pub enum Alarm {
     },
     /// No upstream of a site is healthy.
     SiteUnhealthy { site: SiteName },
+    /// No upstream of a TCP route is healthy.
+    TcpRouteDown { route: RouteName },
+    /// The local program of an owner fails.
+    ProgramFails {
+        node: NodeId,
+        /// The command and its error, in one line.
+        why: String,
+    },
     /// No server of the managed Redis can be used: meeting servers wait, and then get errors.
     RedisMissing,
     /// The primary of the managed Redis has no replica, so its data would be lost with it.
@@ -175,7 +183,7 @@ pub enum Alarm {
 
 impl Alarm {
     /// The names of all alarms.
-    pub const NAMES: [&'static str; 20] = [
+    pub const NAMES: [&'static str; 22] = [
         "redundancy-lost",
         "no-standby",
         "not-served",
@@ -191,6 +199,8 @@ impl Alarm {
         "media-lost",
         "entrance-closed",
         "site-unhealthy",
+        "tcp-route-down",
+        "program-fails",
         "redis-missing",
         "redis-alone",
         "redis-impaired",
@@ -209,6 +219,8 @@ impl Alarm {
                 | Self::Drift { .. }
                 | Self::RequestsFail { .. }
                 | Self::MediaLost { .. }
+                | Self::TcpRouteDown { .. }
+                | Self::ProgramFails { .. }
                 | Self::RedisMissing
         )
     }

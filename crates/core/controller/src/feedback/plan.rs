@@ -170,11 +170,12 @@ fn steps(
         vec![step(Step::Decide, "the rules are checked again, and the decision is committed", commit)];
     if kind.drains() {
         let limit = view.spec.policy.drain_timeout.0;
-        steps.push(step(
-            Step::Drain,
-            "the owner hands its connections to the relay, or finishes their requests",
-            limit,
-        ));
+        let owner = view.owner(&ip.name).and_then(|owner| view.fresh_report(owner.node));
+        let mut what = "the owner hands its connections to the relay, or finishes their requests".to_owned();
+        if owner.is_some_and(|report| report.load.has_program) {
+            what += "; the traffic of its local program is not kept";
+        }
+        steps.push(step(Step::Drain, &what, limit));
     }
     steps.push(fence.clone());
     steps.push(step(Step::Move, "the target gets the next token and the address", commit));

@@ -118,6 +118,7 @@ fn cause_of(view: &View<'_>, me: NodeId, first: &Symptom, left: &[Symptom]) -> C
                 .iter()
                 .filter_map(|it| if let Symptom::Unhealthy(site) = it { Some(site) } else { None });
             let upstreams = sites.flat_map(|site| view.state.upstreams_at(site, Verdict::Unhealthy));
+            let upstreams = upstreams.filter(|upstream| !view.spec.may_be_replica(&upstream.name));
             Cause::Upstreams(upstreams.map(|upstream| upstream.name.clone()).collect())
         }
         Symptom::NoCertificate => {
@@ -191,6 +192,9 @@ fn explains(view: &View<'_>, cause: &Cause, symptom: &Symptom) -> bool {
                 _ => symptom.unreached().is_some_and(is_owner),
             }
         }
+        Cause::Alarm(Alarm::TcpRouteDown { .. }) if !view.index.has_http_upstreams() => {
+            symptom.evidence(view) == Some(Evidence::Upstreams)
+        }
         Cause::Vacant(ip) => symptom.unreached() == Some(ip),
         Cause::Alarm(alarm) => {
             let ip = alarm.ip().filter(|_| alarm.is_critical() && !matches!(alarm, Alarm::MediaLost { .. }));
@@ -207,7 +211,10 @@ fn follows_from_loss(view: &View<'_>, lost: &[NodeId], symptom: &Symptom) -> boo
         let is_on_lost_host =
             |address: &str| address.parse().is_ok_and(|at: SocketAddr| hosts.contains(&at.ip()));
         (nodes.peek().is_some() && nodes.all(|node| lost.contains(&node.id)))
-            || view.state.upstreams_at(site, Verdict::Unhealthy).all(|it| is_on_lost_host(&it.address))
+            || view
+                .state
+                .upstreams_at(site, Verdict::Unhealthy)
+                .all(|it| is_on_lost_host(&it.address) || view.spec.may_be_replica(&it.name))
     };
     let gets_packets = |ip| {
         view.ip(ip).and_then(|ip| provider_calls::receiver(view, ip)).is_some_and(|node| lost.contains(&node))

@@ -171,10 +171,23 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
     let reload_ends = owner.and_then(|owner| reload_deadline(view, ip, owner));
     match choose(view, ip, owner, &cause) {
         Err(_) if let Some(until) = reload_ends => PlacementDecision::Listen(until),
+        Ok(target) if let Some(until) = retry_at(view, owner, &cause, target.node) => {
+            PlacementDecision::Listen(until)
+        }
         Ok(target) if awaits_probes(view, ip, &target) => PlacementDecision::Listen(view.ready_at()),
         Ok(target) => PlacementDecision::Move(Box::new(ProposedMove { cause, target })),
         Err((rules, unfit)) => PlacementDecision::Blocked(Box::new(BlockedMove { cause, rules, unfit })),
     }
+}
+
+/// Returns the time before which a process gets no further token, because it has given up its last one immediately.
+/// It does so while it starts a driver or stops, and would otherwise get hundreds in a second.
+fn retry_at(view: &View<'_>, owner: Option<&Owner>, cause: &Cause, target: NodeId) -> Option<BootTime> {
+    let owner = owner.filter(|owner| {
+        owner.node == target && cause.reason == Reason::OwnerStopped && !has_successor(view, owner)
+    })?;
+    let left = (view.timing.lease / 6).saturating_sub(view.wall().since(owner.since));
+    (!left.is_zero()).then(|| view.now + left)
 }
 
 /// Whether the move waits for nodes that may have started with the cluster and have not probed their upstreams yet.

@@ -1,4 +1,4 @@
-//! Lesser faults of a node. They raise an alarm and order the candidates. Only missing files lower a grade.
+//! Lesser faults of a node. They raise an alarm and order the candidates. Only missing files and a failing program lower a grade.
 
 use std::collections::BTreeMap;
 use strum::IntoStaticStr;
@@ -34,10 +34,12 @@ pub enum FaultKind {
     Probes,
     /// The packets of kept connections did not pass this host.
     Relay,
+    /// A command of the node's `[program]` fails.
+    Program,
 }
 
 impl FaultKind {
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Disk,
         Self::Clock,
         Self::Descriptors,
@@ -50,6 +52,7 @@ impl FaultKind {
         Self::History,
         Self::Probes,
         Self::Relay,
+        Self::Program,
     ];
 
     /// Returns the name in messages between nodes, and in logs.

@@ -2,9 +2,11 @@
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip, move_request};
 use std::time::Duration;
-use twinsite_controller::{Headline, OperatorAction, OperatorRefusal, Summary};
+use twinsite_controller::{Headline, OperatorAction, OperatorRefusal, ReleaseSource, Summary};
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
-use twinsite_model::{BootTime, Command, FloatingIpName, MoveKind, MoveRequest, MoveTarget, Verdict};
+use twinsite_model::{
+    BootTime, Command, FailoverStats, FloatingIpName, MoveKind, MoveRequest, MoveTarget, Verdict,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -140,4 +142,20 @@ fn a_fixed_address_never_moves_and_its_loss_names_the_other_entrance() {
         summary(&cluster).headline_text(&cluster.core.state),
         "DOWN: second (2001:db8::2) is not served; only clients that reach public (203.0.113.10) are"
     );
+}
+
+#[test]
+fn a_node_that_gives_up_each_token_gets_only_a_few_and_changes_no_forecast() {
+    let mut cluster = cluster();
+    let (moves, forecast) = (cluster.core.state.moves.0, FailoverStats::of(&cluster.core.state));
+    let lease = cluster.core.state.spec.as_ref().unwrap().timing().lease;
+    for _ in 0..30 {
+        if let Some(owner) = cluster.core.state.owner(&second()).cloned() {
+            cluster.release(&second(), &owner, ReleaseSource::Holder);
+        }
+        cluster.run(lease / 30);
+    }
+    let made = cluster.core.state.moves.0 - moves;
+    assert!((1..=12).contains(&made), "{made}");
+    assert_eq!(FailoverStats::of(&cluster.core.state), forecast);
 }

@@ -21,6 +21,7 @@ mod partial_failures;
 mod placement;
 mod provider_calls;
 mod redis;
+mod services;
 mod situations;
 mod trials;
 mod withdrawal;

@@ -29,6 +29,9 @@ pub(crate) struct Network {
     pub(crate) has_lossy_observer: bool,
     /// Nodes that lack the files of a route.
     pub(crate) without_files: BTreeSet<NodeId>,
+    pub(crate) failing_programs: BTreeSet<NodeId>,
+    /// The upstreams that fail the probes of all nodes.
+    pub(crate) replicas: Vec<twinsite_model::UpstreamName>,
     /// Time until which open connections carry data.
     pub(crate) traffic_until: Option<Duration>,
     /// Time of a single visit from beyond the router.
@@ -58,6 +61,7 @@ impl Network {
         let (me, spec) = (report.node, state.spec.as_ref().unwrap());
         for vote in report.upstreams.iter_mut().flatten() {
             let is_local = spec.upstream(&vote.upstream).unwrap().site == spec.node(me).unwrap().site;
+            vote.healthy &= !self.replicas.contains(&vote.upstream);
             vote.healthy &= !self.without_upstreams.contains(&me) && (is_local || !self.are_sites_apart);
         }
         if self.far_observer.is_none() {
@@ -66,6 +70,9 @@ impl Network {
         (report.load.is_full, report.load.is_busy) = (self.full.contains(&me), self.busy.contains(&me));
         if self.without_files.contains(&me) {
             report.faults.insert(FaultKind::Files, "files.root is missing".to_owned());
+        }
+        if self.failing_programs.contains(&me) {
+            report.faults.insert(FaultKind::Program, "program.check fails".to_owned());
         }
         for ip in &spec.floating_ips {
             let seen = report.floating_ips.entry(ip.name.clone()).or_default();

@@ -25,7 +25,7 @@ impl State {
         if !spec.may_close(named) {
             return Err(Refusal::EntranceMustStayOpen(ip.clone()));
         }
-        // An operator's closure replaces an automatic one, which would end by itself.
+        // An operator's closure replaces an automatic one, which would end automatically.
         if self.closure(ip).is_some_and(|running| running.is_manual || !is_manual) {
             return Ok((Effect::Unchanged, Vec::new()));
         }

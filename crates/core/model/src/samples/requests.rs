@@ -141,8 +141,26 @@ fn spec_with_entrance() -> crate::ClusterSpec {
     spec
 }
 
-/// The commands for outages, trials and second entrances.
-pub(crate) fn commands_of_format_17() -> [(&'static str, Command); 6] {
+fn spec_with_tcp_route() -> crate::ClusterSpec {
+    let mut text = crate::spec::to_toml(&spec()).unwrap();
+    let variants = [
+        ("ip_hash", "http", "pass"),
+        ("round_robin", "h2c", "pass"),
+        ("least_conn", "https", "terminate"),
+        ("first", "tcp", "terminate"),
+    ];
+    for (balance, protocol, tls) in variants {
+        text += &format!(
+            "[[upstream]]\nname = '{protocol}'\nsite = 'gra'\naddress = 'db:5432'\nprotocol = 'tcp'\nhealth.protocol = '{protocol}'\n\
+             [[tcp_route]]\nname = '{protocol}'\nport = 443\nserver_names = ['db.test']\nalpn = ['{protocol}']\ntls = '{tls}'\n\
+             upstreams = ['{protocol}']\nbalance = '{balance}'\nprimary_only = true\n"
+        );
+    }
+    crate::spec::stored_from_toml(&text).unwrap()
+}
+
+/// The commands for outages, trials, second entrances and TCP routes.
+pub(crate) fn commands_of_format_17() -> [(&'static str, Command); 7] {
     let failure = Some("no upstream is healthy".to_owned());
     let (ip, why) = (spec().floating_ips[0].name.clone(), "maintenance".to_owned());
     [
@@ -150,6 +168,7 @@ pub(crate) fn commands_of_format_17() -> [(&'static str, Command); 6] {
         ("try-spec", Command::TrySpec { spec: Arc::new(spec()), duration: Duration::from_mins(2) }),
         ("close-entrance", Command::CloseEntrance { ip: ip.clone(), why: why.clone(), is_manual: true }),
         ("apply-entrance", Command::ApplySpec { spec: Arc::new(spec_with_entrance()) }),
+        ("apply-tcp-route", Command::ApplySpec { spec: Arc::new(spec_with_tcp_route()) }),
         ("open-entrance", Command::OpenEntrance { ip, why }),
         ("end-trial", Command::EndTrial { trial: Revision(40), failure }),
     ]

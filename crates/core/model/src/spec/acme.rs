@@ -204,9 +204,10 @@ impl ClusterSpec {
         self.https_hosts().filter(can_order).map(|host| HostNames::new([host])).collect()
     }
 
-    /// Returns the host names of all routes that HTTPS requests can take.
+    /// Returns the host names of all routes for which the nodes need a certificate.
     pub(super) fn https_hosts(&self) -> impl Iterator<Item = &String> {
         let routes = self.routes.iter().filter(|route| route.matches.scheme != Some(Scheme::Http));
-        routes.flat_map(|route| &route.hosts)
+        let terminated = self.tcp_routes.iter().filter(|route| route.tls == Some(super::TlsMode::Terminate));
+        routes.flat_map(|route| &route.hosts).chain(terminated.flat_map(|route| &route.server_names))
     }
 }

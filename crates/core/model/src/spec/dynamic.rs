@@ -1,6 +1,6 @@
 //! Dynamic upstreams: each address of a host name is an upstream of its own.
 
-use super::{ClusterSpec, UpstreamProtocol, UpstreamSpec};
+use super::{ClusterSpec, UpstreamSpec};
 use crate::ids::{NAME_LENGTH_MAX, UpstreamName};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -32,7 +32,7 @@ impl UpstreamSpec {
         replica.name = replica_name(&self.name, address)?;
         replica.address = SocketAddr::new(address, port.parse().ok()?).to_string();
         replica.dynamic = false;
-        if self.protocol == UpstreamProtocol::Https {
+        if self.uses_tls() {
             replica.tls.name.get_or_insert_with(|| host.to_owned());
         }
         if spec.health.host.is_none() {
@@ -79,6 +79,9 @@ impl ClusterSpec {
         let expand =
             |name: &UpstreamName| replica_names.get(name).cloned().unwrap_or_else(|| vec![name.clone()]);
         for route in &mut spec.routes {
+            route.upstreams = route.upstreams.iter().flat_map(expand).collect();
+        }
+        for route in &mut spec.tcp_routes {
             route.upstreams = route.upstreams.iter().flat_map(expand).collect();
         }
         Some(spec)

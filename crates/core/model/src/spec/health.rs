@@ -1,6 +1,6 @@
 //! Health probes: the settings for all upstreams, and the overrides of a single one.
 
-use super::HumanDuration;
+use super::{HumanDuration, UpstreamProtocol};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -90,6 +90,9 @@ pub struct ProbeOverrides {
     /// Port.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
+    /// Protocol of the probe, if it is not the upstream's. With `https`, the upstream's `tls` applies to the probe.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protocol: Option<UpstreamProtocol>,
     /// Status codes that count as healthy.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub status: Vec<u16>,
@@ -110,6 +113,8 @@ pub struct ProbeSettings {
     pub host: Option<String>,
     /// Port, if it is not the upstream's own.
     pub port: Option<u16>,
+    /// Protocol, if it is not the upstream's own.
+    pub protocol: Option<UpstreamProtocol>,
     path: Option<String>,
     status: Vec<u16>,
 }
@@ -159,6 +164,7 @@ impl HealthSpec {
             kind,
             host: own.host.as_ref().or(self.host.as_ref()).cloned(),
             port: own.port.or(self.port),
+            protocol: own.protocol,
             path: own.path.as_ref().or(common_path).cloned(),
             status: if inherits && own.status.is_empty() { &self.status } else { &own.status }.clone(),
         }

@@ -107,7 +107,7 @@ impl MediaPlan {
     /// the range is large enough.
     pub fn of(spec: &ClusterSpec) -> Result<Self, PortAllocationError> {
         let media = &spec.media;
-        let given: Vec<_> = spec.upstreams.iter().filter_map(|upstream| upstream.media_ports).collect();
+        let given: Vec<_> = spec.http_upstreams().filter_map(|upstream| upstream.media_ports).collect();
         let given = given.as_slice();
         let free = |each: u32| {
             let starts = (u32::from(media.ports.first)..=u32::from(media.ports.last)).step_by(each as usize);
@@ -117,7 +117,7 @@ impl MediaPlan {
             });
             blocks.filter(move |block| !given.iter().any(|given| given.overlaps(*block)))
         };
-        let open = spec.upstreams.len() - given.len();
+        let open = spec.http_upstreams().count() - given.len();
         let each = media.ports_each.map_or_else(
             || {
                 let sizes = std::iter::successors(Some(PORTS_EACH), |size| Some(size / 2));
@@ -127,7 +127,7 @@ impl MediaPlan {
             |each| u32::from(each).max(MEDIA_PORTS_MIN),
         );
         let mut blocks = free(each);
-        let ports = spec.upstreams.iter().map(|upstream| {
+        let ports = spec.http_upstreams().map(|upstream| {
             let none = || PortAllocationError { upstream: upstream.name.clone(), ports: media.ports, each };
             let ports = upstream.media_ports.or_else(|| blocks.next()).ok_or_else(none)?;
             Ok((upstream.name.clone(), MediaPorts(ports)))

@@ -1,6 +1,6 @@
 //! Upstreams: addresses, protocols and weights.
 
-use super::{HumanDuration, PortRange, ProbeOverrides};
+use super::{HumanDuration, PortRange, ProbeKind, ProbeOverrides};
 use crate::format::Format;
 use crate::ids::{SiteName, UpstreamName};
 use crate::schema::former_key::FormerKey;
@@ -66,6 +66,8 @@ pub enum UpstreamProtocol {
     H2c,
     /// HTTP/1.1 over TLS.
     Https,
+    /// Any protocol, for a `[[tcp_route]]`. The probe only connects, unless `health` says more.
+    Tcp,
 }
 
 impl UpstreamProtocol {
@@ -134,6 +136,26 @@ impl UpstreamSpec {
         }
     }
 
+    /// Whether it belongs to TCP routes.
+    pub fn is_tcp(&self) -> bool {
+        self.protocol == UpstreamProtocol::Tcp
+    }
+
+    /// Whether the nodes speak TLS to it, for requests or for probes.
+    pub(super) fn uses_tls(&self) -> bool {
+        [Some(self.protocol), self.health.protocol].contains(&Some(UpstreamProtocol::Https))
+    }
+
+    /// Returns the probe settings that differ from `[health]`. Its kind and port are meant for HTTP upstreams.
+    pub fn probe_overrides(&self) -> ProbeOverrides {
+        let mut own = self.health.clone();
+        if self.is_tcp() {
+            own.probe.get_or_insert(if own.path.is_some() { ProbeKind::Http } else { ProbeKind::Tcp });
+            own.port = own.port.or_else(|| self.address.rsplit_once(':')?.1.parse().ok());
+        }
+        own
+    }
+
     /// Whether it uses a setting of [`Format::GATEWAY`].
     pub(super) fn is_of_format_15(&self) -> bool {
         self.connections_max.is_some()
@@ -157,11 +179,15 @@ pub fn unix_socket(address: &str) -> Option<&Path> {
 /// Returns the upstreams whose addresses must differ, with their indices.
 ///
 /// One `h2c` upstream may share the address of an `http` upstream, because some servers take gRPC and REST at one port.
+/// A TCP upstream may share any address, so that two routes can probe a server in different ways.
 pub(super) fn address_holders(all: &[UpstreamSpec]) -> impl Iterator<Item = (usize, &UpstreamSpec)> {
     let plain = all.iter().filter(|it| it.protocol == UpstreamProtocol::Http && !it.dynamic);
     let mut unshared: BTreeSet<_> = plain.map(|it| it.address.as_str()).collect();
-    all.iter().enumerate().filter(move |(_, it)| {
-        it.protocol != UpstreamProtocol::H2c || it.dynamic || !unshared.remove(it.address.as_str())
+    let mut taken: BTreeSet<_> = all.iter().filter(|it| !it.is_tcp()).map(|it| it.address.as_str()).collect();
+    all.iter().enumerate().filter(move |(_, it)| match it.protocol {
+        UpstreamProtocol::Tcp => taken.insert(it.address.as_str()),
+        UpstreamProtocol::H2c => it.dynamic || !unshared.remove(it.address.as_str()),
+        UpstreamProtocol::Http | UpstreamProtocol::Https => true,
     })
 }
 

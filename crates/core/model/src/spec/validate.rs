@@ -17,6 +17,7 @@ mod rewrites;
 mod routes;
 mod sites;
 pub(crate) mod syntax;
+mod tcp_routes;
 mod timing;
 mod upstreams;
 
@@ -47,6 +48,7 @@ pub fn check(spec: &ClusterSpec) -> Vec<Finding> {
     acme::check(spec, &mut findings);
     media::check(spec, &mut findings);
     routes::check(spec, &mut findings);
+    tcp_routes::check(spec, &mut findings);
     policies::check(spec, &mut findings);
     redis::check(spec, &mut findings);
     timing::check(spec, &mut findings);
@@ -82,6 +84,7 @@ pub fn warnings(spec: &ClusterSpec) -> Vec<Finding> {
     upstreams::warn(spec, &mut findings);
     media::warn(spec, &mut findings);
     routes::warn(spec, &mut findings);
+    tcp_routes::warn(spec, &mut findings);
     policies::warn(spec, &mut findings);
     redis::warn(spec, &mut findings);
     findings.0

@@ -102,7 +102,15 @@ impl FailoverStats {
     /// Computes the statistics of all moves that the state retains.
     pub fn of(state: &State) -> Self {
         let mut by_way: BTreeMap<MoveTrigger, Vec<&Operation>> = BTreeMap::new();
-        for operation in &state.history {
+        // A fixed address returns to its own node, which is no move.
+        let is_fixed = |ip| {
+            state
+                .spec
+                .as_ref()
+                .and_then(|spec| spec.floating_ip(ip))
+                .is_some_and(crate::spec::FloatingIpSpec::is_fixed)
+        };
+        for operation in state.history.iter().filter(|operation| !is_fixed(&operation.ip)) {
             if let Some(way) = MoveTrigger::of(operation) {
                 by_way.entry(way).or_default().push(operation);
             }

@@ -1,6 +1,6 @@
 //! Generates a readable initial specification from the options of `init`.
 
-use super::service::ServiceKind;
+use super::service::{ServiceKind, write_turn};
 use std::fmt::{Display, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
@@ -52,6 +52,8 @@ pub(crate) struct SpecDraft {
     pub service: ServiceKind,
     /// Host names that get automatic certificates.
     pub https: Vec<String>,
+    /// Host name under which TURN shares port 443.
+    pub turn: Option<String>,
     /// URL of the ACME directory, if it is not that of Let's Encrypt.
     pub acme_directory: Option<String>,
 }
@@ -76,6 +78,8 @@ pub(crate) enum DraftError {
     /// A second entrance has no site.
     #[error("--second-address belongs to the second site; add another --site")]
     NoSecondSite,
+    #[error("--second-address {0}: clients cannot reach it; write a public address of the second site")]
+    LocalSecondAddress(IpAddr),
     /// An option names an unknown site.
     #[error("--{option} {site}=...: there is no --site {site}")]
     UnknownSite {
@@ -113,6 +117,8 @@ pub(crate) enum DraftError {
     /// No public authority issues certificates for this name.
     #[error("--https {}: write a public host name like meet.example.org, without scheme, port or wildcard", twinsite_diagnostics::one_line(.0))]
     HttpsHost(String),
+    #[error("--turn: write a public host name like turn.example.org, which is not among those of --https")]
+    TurnHost,
 }
 
 impl SpecDraft {
@@ -158,6 +164,13 @@ impl SpecDraft {
         if let Some(host) = self.https.iter().find(|host| !is_public_host(host) || host.starts_with('*')) {
             return Err(DraftError::HttpsHost(host.clone()));
         }
+        if self.turn.as_ref().is_some_and(|host| {
+            !is_public_host(host)
+                || host.starts_with('*')
+                || self.https.iter().any(|web| web.eq_ignore_ascii_case(host))
+        }) {
+            return Err(DraftError::TurnHost);
+        }
         let is_plain = |url: &String| url.chars().all(|c| c.is_ascii_graphic() && c != '"' && c != '\\');
         if self.acme_directory.as_ref().is_some_and(|url| !is_plain(url) || !url.starts_with("https://")) {
             return Err(DraftError::AcmeDirectory);
@@ -168,6 +181,13 @@ impl SpecDraft {
     fn check_floating(&self, floating: &FloatingIpDraft) -> Result<(), DraftError> {
         if floating.second.is_some() && self.sites.len() < 2 {
             return Err(DraftError::NoSecondSite);
+        }
+        let is_local = |address: &IpAddr| match address {
+            IpAddr::V4(v4) => v4.is_loopback() || v4.is_link_local(),
+            IpAddr::V6(v6) => v6.is_loopback() || v6.is_unicast_link_local() || v6.to_ipv4_mapped().is_some(),
+        };
+        if let Some(address) = floating.second.filter(is_local) {
+            return Err(DraftError::LocalSecondAddress(address));
         }
         if !floating.provider.is_routed() {
             return floating.interface.as_ref().map(|_| ()).ok_or(DraftError::NoInterface);
@@ -237,12 +257,15 @@ impl SpecDraft {
             if let Some(url) = &self.acme_directory {
                 writeln!(text, "directory = \"{url}\"")?;
             }
-            for host in &self.https {
+            for host in self.https.iter().chain(&self.turn) {
                 write!(text, "\n[[acme.certificate]]\nhosts = [\"{host}\"]\n")?;
             }
             text.push_str(HTTPS_REDIRECT);
         }
         text.push_str(&self.service.routes(&self.instances));
+        if let Some(host) = &self.turn {
+            write_turn(text, host, &self.instances)?;
+        }
         match &self.redis {
             Some(url) => write!(text, "\n[sessions]\nstore = \"redis\"\nurl = \"{url}\"\n"),
             None if self.service == ServiceKind::Web => Ok(()),
@@ -308,6 +331,19 @@ mod tests {
         text.parse().unwrap()
     }
 
+    #[test]
+    fn turn_shares_port_443_under_a_name_with_its_own_certificate() {
+        let (https, turn) = (vec!["meet.example.org".to_owned()], Some("turn.example.org".to_owned()));
+        let shared = SpecDraft { service: ServiceKind::Edumeet4, https, turn, ..draft() };
+        let spec = spec::from_toml(&shared.to_toml().unwrap()).unwrap();
+        assert_eq!((spec.acme_certificates().len(), spec.tcp_routes[0].upstreams.len()), (2, 3));
+        assert!(spec::validate::warnings(&spec).iter().all(|finding| !finding.to_string().contains("turn")));
+        assert_eq!(
+            SpecDraft { turn: Some("Meet.example.org".to_owned()), ..shared }.to_toml(),
+            Err(DraftError::TurnHost)
+        );
+    }
+
     fn draft() -> SpecDraft {
         SpecDraft {
             cluster: ClusterName::new("meet").unwrap(),
@@ -326,6 +362,7 @@ mod tests {
             redis: Some("redis://10.3.0.9:6379/0".to_owned()),
             service: ServiceKind::Edumeet3,
             https: Vec::new(),
+            turn: None,
             acme_directory: None,
         }
     }

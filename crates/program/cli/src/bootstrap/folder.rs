@@ -392,7 +392,7 @@ fn node_toml(spec: &ClusterSpec, node: &NodeSpec, bootstrap: bool, lists_instanc
     text += &format!("cert = \"{HOST_CERTIFICATE}\"\nkey = \"{HOST_KEY}\"\n\n");
     text += &format!("[metrics]\nlisten = \"{}\"\n", SocketAddr::new(node.peer.ip(), METRICS_PORT));
     let is_here = |address: &str| address.parse().is_ok_and(|at: SocketAddr| at.ip() == node.peer.ip());
-    if lists_instances && spec.upstreams.iter().any(|upstream| is_here(&upstream.address)) {
+    if lists_instances && spec.http_upstreams().any(|upstream| is_here(&upstream.address)) {
         // Nodes with loopback addresses share a machine.
         let own = Some(node.peer.ip()).filter(IpAddr::is_loopback);
         let listen = SocketAddr::new(own.unwrap_or(std::net::Ipv4Addr::LOCALHOST.into()), ANNOUNCE_PORT);
@@ -400,7 +400,7 @@ fn node_toml(spec: &ClusterSpec, node: &NodeSpec, bootstrap: bool, lists_instanc
             "\n[announce]                       # where config.js reports its announcedIp\nlisten = \"{listen}\"\n"
         );
     }
-    for upstream in spec.upstreams.iter().filter(|upstream| lists_instances && is_here(&upstream.address)) {
+    for upstream in spec.http_upstreams().filter(|upstream| lists_instances && is_here(&upstream.address)) {
         let name = &upstream.name;
         text += &format!(
             "\n[[instance]]                     # a meeting instance on this host, and where it reads its announcedIp\n\

@@ -94,6 +94,32 @@ impl ServiceKind {
     }
 }
 
+/// Writes a TCP route at port 443, for a TURN server on each host that has an instance.
+pub(super) fn write_turn(
+    text: &mut String,
+    host: &str,
+    sites: &[SiteValues<SocketAddr>],
+) -> std::fmt::Result {
+    const TURN_PORT: u16 = 3_478;
+    let mut names = Vec::new();
+    for group in sites {
+        let (site, addresses) = (&group.site, on_each_host(group, TURN_PORT));
+        for (name, address) in upstream_names("turn", group, addresses.len()).zip(addresses) {
+            write!(
+                text,
+                "\n[[upstream]]\nname = \"{name}\"\nsite = \"{site}\"\naddress = \"{address}\"\nprotocol = \"tcp\"\n"
+            )?;
+            names.push(format!("\"{name}\""));
+        }
+    }
+    write!(
+        text,
+        "\n# For participants behind strict firewalls. Give them `turns:{host}:443?transport=tcp`.\n\
+         [[tcp_route]]\nname = \"turn\"\nport = 443\nserver_names = [\"{host}\"]\ntls = \"terminate\"\nupstreams = [{}]\n",
+        names.join(", ")
+    )
+}
+
 fn upstream_names<'a>(
     kind: &'a str,
     site: &'a SiteValues<SocketAddr>,

@@ -115,7 +115,10 @@ fn derive(view: &ClusterView<'_>, now_ms: u64) -> Vec<Problem> {
             remedy,
         ));
     }
-    let unhealthy = state.upstreams.iter().filter(|upstream| upstream.verdict() == v1::Verdict::Unhealthy);
+    let unhealthy = state
+        .upstreams
+        .iter()
+        .filter(|upstream| upstream.verdict() == v1::Verdict::Unhealthy && !upstream.not_primary);
     let unhealthy = list(unhealthy.map(|upstream| upstream.name.clone()).collect());
     if !unhealthy.is_empty() {
         let (title, remedy) =

@@ -122,6 +122,7 @@ fn upstream(upstream: &v1::UpstreamState, connections: Option<u32>) -> UpstreamS
     let status = match upstream.verdict() {
         v1::Verdict::Healthy => Severity::Good.of("healthy"),
         v1::Verdict::Draining => Severity::Warning.of("draining"),
+        v1::Verdict::Unhealthy if upstream.not_primary => Severity::Good.of("not primary"),
         v1::Verdict::Unhealthy => {
             let evidence = upstream.evidence.iter().find(|line| line.contains(": bad"));
             Severity::Critical

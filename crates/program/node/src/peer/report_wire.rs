@@ -73,6 +73,7 @@ pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
         stranded_tunnels: report.load.stranded_tunnels,
         carried: report.load.carried,
         relays: report.load.relays,
+        has_program: report.load.has_program,
         full: report.load.is_full,
         busy: report.load.is_busy,
         quorum_gap: report.quorum_gap.map(|gap| pb::ReportedQuorumGap {
@@ -362,6 +363,7 @@ pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessag
             stranded_tunnels: m.stranded_tunnels,
             carried: m.carried,
             relays: m.relays,
+            has_program: m.has_program,
             is_full: m.full,
             is_busy: m.busy,
         },

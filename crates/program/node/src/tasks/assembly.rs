@@ -3,6 +3,7 @@
 use super::address::connections;
 use super::address::guardian_handle::GuardianTimeouts;
 use super::address::host_network::NetworkReconciler;
+use super::address::local_program;
 use super::address::paths::{KernelNetwork, KernelProbeSender};
 use super::address::preflight::Preflight;
 use super::address::providers::ProviderCallRunners;
@@ -172,6 +173,7 @@ impl Assembly {
             media: self.media.answers(),
             obstacles: obstacles.clone(),
             permits,
+            has_program: loaded.node.program.is_some(),
         };
         let sender = Arc::new(KernelProbeSender::new(loaded.node.dial.clone()));
         let paths = PathMonitor::new(Arc::clone(&shared.node), network, sender);
@@ -271,6 +273,9 @@ impl Assembly {
         let checking = passive::run(proxy.clone(), Arc::clone(&shared.probes), shared.sessions.clone());
         tasks.vital("the passive health check", checking);
         tasks.optional("the review of kept connections", host.clone().review(Arc::clone(shared)));
+        if let Some(program) = loaded.node.program.clone().filter(|_| loaded.me.kind.may_own()) {
+            tasks.vital("the commands of the local program", local_program::run(Arc::clone(shared), program));
+        }
         if loaded.me.kind.may_own() {
             tasks.optional("the relay's reader of connectivity checks", host.clone().read_ice_checks());
         }
@@ -334,6 +339,9 @@ impl Assembly {
         // The media of a routed address keeps arriving while the successor starts.
         if cause != ShutdownCause::Reload {
             self.media.end().await;
+            if let Some(program) = &self.loaded.node.program {
+                local_program::stand_by(&self.shared, program).await;
+            }
         }
         why
     }

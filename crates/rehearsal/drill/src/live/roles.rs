@@ -71,7 +71,7 @@ impl LiveRoles {
     }
 
     pub(super) fn upstreams(&self) -> impl Iterator<Item = (&SiteName, &twinsite_model::UpstreamName)> {
-        self.spec.upstreams.iter().map(|upstream| (&upstream.site, &upstream.name))
+        self.spec.http_upstreams().map(|upstream| (&upstream.site, &upstream.name))
     }
 
     pub(super) fn healthy_upstreams_min(&self) -> usize {

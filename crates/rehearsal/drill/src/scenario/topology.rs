@@ -36,6 +36,8 @@ pub struct ClusterShape {
     pub provider: Option<ProviderPlan>,
     /// Whether the cluster manages a Redis at each site for meeting servers, with an endpoint on every proxy's host.
     pub managed_redis: bool,
+    /// Whether the own address of the second site's first node is a second entrance.
+    pub second_entrance: bool,
     /// Kind of the health probe.
     pub probe: ProbeKind,
 }
@@ -52,6 +54,7 @@ impl Default for ClusterShape {
             https: false,
             provider: None,
             managed_redis: false,
+            second_entrance: false,
             probe: ProbeKind::SocketIo,
         }
     }

@@ -26,6 +26,9 @@ pub(super) fn unhealthy(status: &ClusterStatus, layout: &Layout) -> Option<Strin
     if status.moving {
         return Some("the floating address is moving".to_owned());
     }
+    if status.alarms.contains("entrance-closed") {
+        return Some("the second entrance is closed".to_owned());
+    }
     let unheard = layout.nodes.iter().find(|node| !status.heard.contains(&node.name));
     if let Some(node) = unheard {
         return Some(format!("{} is not heard", node.name));

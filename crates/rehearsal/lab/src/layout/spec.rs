@@ -26,7 +26,6 @@ impl Layout {
             StoreChoice::Embedded => SessionStoreKind::Embedded,
             StoreChoice::OwnRedis | StoreChoice::OtherRedis(_) => SessionStoreKind::Redis,
         };
-        let tls_port = self.https.as_ref().map(|_| HTTPS_PORT);
         ClusterSpec {
             version: twinsite_model::spec::SPEC_VERSION,
             cluster: self.cluster.clone(),
@@ -35,32 +34,7 @@ impl Layout {
             sites: self.sites.iter().map(|site| self.site_spec(site)).collect(),
             nodes: self.nodes.iter().map(|node| self.node_spec(node)).collect(),
             upstreams: self.instances.iter().map(|instance| self.upstream_spec(instance)).collect(),
-            floating_ips: vec![FloatingIpSpec {
-                name: self.floating_ip.clone(),
-                address: self.floating.ip(),
-                ports: std::iter::once(self.floating.port()).chain(tls_port).collect(),
-                tls_ports: tls_port.into_iter().collect(),
-                provider: match (self.ground, self.provider) {
-                    (NetworkMode::Loopback, _) => ProviderKind::Loopback,
-                    (NetworkMode::Lab, None) => ProviderKind::Netlink,
-                    (NetworkMode::Lab, Some(Api::Ovh)) => ProviderKind::Ovh,
-                    (NetworkMode::Lab, Some(Api::HetznerRobot)) => ProviderKind::HetznerRobot,
-                },
-                block: None,
-                gateway: None,
-                prefix: None,
-                interface: match self.ground {
-                    NetworkMode::Loopback => None,
-                    NetworkMode::Lab if self.provider.is_some() => Some(interface("lo")),
-                    NetworkMode::Lab => Some(interface(INTERFACE)),
-                },
-                sites: self.serving_sites().cloned().collect(),
-                failback: twinsite_model::spec::Failback::Manual,
-                probe_target: None,
-                joins: None,
-                node: None,
-                on_quorum_unknown: None,
-            }],
+            floating_ips: self.floating_ips(),
             certificates: self.https.as_deref().map(certificate).into_iter().collect(),
             acme: None,
             routes: vec![RouteSpec {
@@ -70,6 +44,7 @@ impl Layout {
                 body_idle_timeout: ms(10_000),
                 ..RouteSpec::new(name("meeting"))
             }],
+            tcp_routes: Vec::new(),
             health: HealthSpec { probe: self.probe, ..health },
             media: twinsite_model::spec::MediaSpec::default(),
             sessions: SessionsSpec { store, url: self.redis_url(), audit: true, ..SessionsSpec::default() },
@@ -85,6 +60,47 @@ impl Layout {
             proxy: twinsite_model::spec::ProxySpec::default(),
             drills: twinsite_model::spec::DrillsSpec::default(),
         }
+    }
+
+    fn floating_ips(&self) -> Vec<FloatingIpSpec> {
+        let tls_port = self.https.as_ref().map(|_| HTTPS_PORT);
+        let first = FloatingIpSpec {
+            name: self.floating_ip.clone(),
+            address: self.floating.ip(),
+            ports: std::iter::once(self.floating.port()).chain(tls_port).collect(),
+            tls_ports: tls_port.into_iter().collect(),
+            provider: match (self.ground, self.provider) {
+                (NetworkMode::Loopback, _) => ProviderKind::Loopback,
+                (NetworkMode::Lab, None) => ProviderKind::Netlink,
+                (NetworkMode::Lab, Some(Api::Ovh)) => ProviderKind::Ovh,
+                (NetworkMode::Lab, Some(Api::HetznerRobot)) => ProviderKind::HetznerRobot,
+            },
+            block: None,
+            gateway: None,
+            prefix: None,
+            interface: match self.ground {
+                NetworkMode::Loopback => None,
+                NetworkMode::Lab if self.provider.is_some() => Some(interface("lo")),
+                NetworkMode::Lab => Some(interface(INTERFACE)),
+            },
+            sites: self.serving_sites().cloned().collect(),
+            failback: twinsite_model::spec::Failback::Manual,
+            probe_target: None,
+            joins: None,
+            node: None,
+            on_quorum_unknown: None,
+        };
+        let second = self.second_entrance().map(|entrance| FloatingIpSpec {
+            name: name("second"),
+            joins: Some(first.name.clone()),
+            address: entrance.ip(),
+            provider: ProviderKind::Fixed,
+            node: self.entrance_node.clone(),
+            interface: None,
+            sites: Vec::new(),
+            ..first.clone()
+        });
+        std::iter::once(first).chain(second).collect()
     }
 
     fn site_spec(&self, site: &SiteName) -> SiteSpec {
@@ -107,7 +123,9 @@ impl Layout {
     }
 
     fn node_spec(&self, node: &NodeLayout) -> NodeSpec {
-        let (serves, https) = (node.kind.serves(), SocketAddr::new(self.public_address(node.ip), HTTPS_PORT));
+        // A second entrance takes the ports of its node's own address.
+        let serves = node.kind.serves() && self.entrance_node.as_ref() != Some(&node.name);
+        let https = SocketAddr::new(self.public_address(node.ip), HTTPS_PORT);
         NodeSpec {
             id: node.id,
             name: node.name.clone(),

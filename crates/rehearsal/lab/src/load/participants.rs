@@ -33,18 +33,23 @@ pub(super) fn start(client: &Client, plan: &LoadPlan, layout: &Layout) {
         let serving = layout.nodes.iter().filter(|node| node.kind.serves());
         entries.extend(serving.map(|node| layout.own_http(node)));
     }
+    let second = layout.second_entrance();
+    entries.extend(second.filter(|second| !entries.contains(second)));
     // Each load uses its own room names, so that it does not reuse the rooms of an earlier run.
     let meeting = fastrand::u32(..);
     for number in 0..plan.participants {
         let room = number % plan.rooms.max(1);
+        // Participants of one room connect through different addresses.
+        let entry = entries[(number / plan.rooms.max(1)) % entries.len()];
         let participant = Participant {
             client: client.clone(),
             plan: plan.clone(),
             number,
             room,
             source: layout.client(FIRST_ADDRESS + number),
-            // Participants of one room connect through different addresses.
-            entry: entries[(number / plan.rooms.max(1)) % entries.len()],
+            entry,
+            preferred: entry,
+            fallback: second.map(|second| if entry == second { layout.floating } else { second }),
             cookies: http_client::Cookies::default(),
             login: Login::Missing,
             path: format!(
@@ -61,7 +66,11 @@ struct Participant {
     number: usize,
     room: usize,
     source: IpAddr,
+    /// The address in use.
     entry: SocketAddr,
+    preferred: SocketAddr,
+    /// The other entrance.
+    fallback: Option<SocketAddr>,
     path: String,
     cookies: http_client::Cookies,
     login: Login,
@@ -143,7 +152,16 @@ impl Participant {
         }
     }
 
+    /// Like a browser, it takes the other entrance only if the preferred one accepts no connection.
+    async fn choose_entrance(&mut self) {
+        if let Some(fallback) = self.fallback {
+            let attempt = http_client::connect(self.source, self.preferred, self.plan.silence_max).await;
+            self.entry = if attempt.is_ok() { self.preferred } else { fallback };
+        }
+    }
+
     async fn join_room(&mut self) -> Result<RoomConnection, WsError> {
+        self.choose_entrance().await;
         if self.plan.logins && self.login == Login::Missing {
             if self.visit("/auth/login").await != Ok(200) {
                 return Err(WsError::ConnectionClosed);

@@ -97,8 +97,7 @@ impl Admission {
             let is_proxy =
                 limits.trusted_proxies.iter().chain(&limits.proxy_protocol_from).any(|it| it.contains(peer));
             self.record_full(&self.connections, by_specification);
-            let (applicant, is_node) =
-                (Applicant { key: ClientKey::of(peer), is_proxy }, self.nodes.lock().contains(&peer));
+            let (applicant, is_node) = (Applicant { key: ClientKey::of(peer), is_proxy }, self.is_node(peer));
             self.connections.take_provisional(
                 applicant,
                 is_node,
@@ -143,6 +142,11 @@ impl Admission {
     fn record_full(&self, share: &FairShare, by_specification: bool) {
         let limit = if by_specification { Limit::Connections } else { Limit::Descriptors };
         self.overload.record(limit, || share.dominant());
+    }
+
+    /// Whether an address belongs to a host of the cluster.
+    pub(crate) fn is_node(&self, address: IpAddr) -> bool {
+        self.nodes.lock().contains(&address.to_canonical())
     }
 
     /// Replaces the cluster's own addresses, whose probes always get a provisional permit.

@@ -226,14 +226,21 @@ impl ClientIo {
     /// Whether the input begins with these bytes. It consumes none.
     pub(crate) async fn begins_with(&mut self, start: &[u8]) -> io::Result<bool> {
         while self.unread.len() < start.len() && start.starts_with(&self.unread) {
-            let read = poll_fn(|cx| {
-                self.socket.poll(|stream| read_some(cx, stream.get_mut(), &mut self.unread, None, None))
-            });
-            if read.await? == 0 {
+            if self.read_ahead().await?.is_empty() {
                 break;
             }
         }
         Ok(self.unread.starts_with(start))
+    }
+
+    /// Returns the next bytes without consuming them; none at the end of the input.
+    pub(crate) async fn read_ahead(&mut self) -> io::Result<&[u8]> {
+        let known = self.unread.len();
+        poll_fn(|cx| {
+            self.socket.poll(|stream| read_some(cx, stream.get_mut(), &mut self.unread, None, None))
+        })
+        .await?;
+        Ok(&self.unread[known..])
     }
 
     fn wrote(&mut self, stalls: bool) {

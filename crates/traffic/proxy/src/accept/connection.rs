@@ -6,16 +6,18 @@ use super::client_io::{ClientIo, ClientTimeouts};
 use super::client_socket::FloatingSocket;
 use super::fair_share::{ClientKey, SharePermit};
 use super::group::{CloseMode, Group, LAST_BYTES, Phase, cut_off, is_closed};
-use super::handshake::{NegotiatedConnection, handshake};
+use super::handshake::{NegotiatedConnection, Protocol, handshake};
 use super::http1_client_io::Http1ClientIo;
 use super::http2::Http2Server;
 use super::listeners::Endpoints;
+use super::port_role::PortRole;
 use super::rejections;
 use crate::exchange::headers;
 use crate::respond::overload_response::send_overload_response;
 use crate::route::forward::answer;
 use crate::runtime::context::{ConnectionGuard, Context, Core};
 use crate::runtime::poll_on_wake::poll_on_wake;
+use crate::tunnel::tcp;
 use http::{HeaderValue, Request};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -28,8 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{sleep_until, timeout};
-use twinsite_model::spec::Scheme;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 /// Idle timeout while the node is nearly full.
 const IDLE_WHEN_CROWDED: Duration = Duration::from_secs(1);
@@ -39,7 +40,7 @@ pub(crate) async fn serve(
     core: Rc<Core>,
     stream: TcpStream,
     ends: Endpoints,
-    scheme: Scheme,
+    role: PortRole,
     group: Arc<Group>,
     place: ConnectionGuard,
 ) {
@@ -49,15 +50,15 @@ pub(crate) async fn serve(
     }
     let place = Rc::new(place);
     // The socket is closed when this returns, so that an open socket never counts as closed.
-    serve_http(core, stream, ends, scheme, group, &place).await;
+    serve_admitted(core, stream, ends, role, group, &place).await;
     drop(place);
 }
 
-async fn serve_http(
+async fn serve_admitted(
     core: Rc<Core>,
     stream: TcpStream,
-    Endpoints { client: peer, server: local }: Endpoints,
-    scheme: Scheme,
+    ends @ Endpoints { client: peer, server: local }: Endpoints,
+    role: PortRole,
     group: Arc<Group>,
     place: &Rc<ConnectionGuard>,
 ) {
@@ -72,19 +73,19 @@ async fn serve_http(
     let waiting = Arc::clone(&io.waiting);
     let mut phases = group.phases();
     phases.mark_changed(); // also see a phase that was set before subscribing
-    let tls = (scheme == Scheme::Https).then_some(&*core.tls);
+    let deadline = Instant::now() + head_timeout;
     // Boxed, so that the handshake state is not kept for the whole connection.
-    let greeting = Box::pin(handshake(io, peer, &limits.proxy_protocol_from, tls, &core.outcomes));
+    let greeting = Box::pin(handshake(&core, io, ends, role, &limits.proxy_protocol_from, deadline));
     let negotiated = tokio::select! {
         biased;
-        negotiated = timeout(head_timeout, greeting) => negotiated,
+        negotiated = timeout_at(deadline, greeting) => negotiated,
         () = is_closed(&mut phases) => return,
         () = place.permit.share.revoked() => return,
     };
-    let NegotiatedConnection { edge, client, is_http2 } = match negotiated {
+    let NegotiatedConnection { edge, client, protocol } = match negotiated {
         Ok(Ok(negotiated)) => negotiated,
         Ok(Err(error)) => {
-            tracing::debug!(%peer, %error, "connection closed before HTTP began");
+            tracing::debug!(%peer, %error, "connection closed before its protocol began");
             return;
         }
         Err(_too_late) => return,
@@ -100,14 +101,17 @@ async fn serve_http(
         address: headers::address(client.ip().to_canonical()),
         port: local.port(),
         local_ip: local.ip(),
-        scheme,
+        scheme: role.scheme(),
         group: Arc::clone(&group),
         token_header: token.and_then(|token| HeaderValue::from_str(&token).ok()),
         waiting: Arc::clone(&waiting),
         place: Rc::clone(place),
     });
+    if let Protocol::Tcp(route) = protocol {
+        return Box::pin(tcp::serve(core, &context, edge, &route)).await;
+    }
     let admission = Arc::clone(&core.admission);
-    if is_http2 {
+    if matches!(protocol, Protocol::Http2) {
         waiting.set_framed();
         let connection = Http2Server::new(core, context, edge, limits.head_bytes_max);
         drive(

@@ -1,26 +1,44 @@
-//! The steps before HTTP on a connection: the PROXY protocol header from a load balancer, and the TLS handshake.
+//! The first steps on a connection: the PROXY protocol header from a load balancer, the choice of a TCP route, and TLS.
 
+use super::client_hello::{self, Hello, HelloError};
 use super::client_io::{ClientIo, ClientTimeouts};
 use super::client_stream::ClientStream;
+use super::listeners::Endpoints;
+use super::port_role::PortRole;
 use super::proxy_protocol::{self, ProxyProtocolError};
-use super::tls::{ACME_TLS, HTTP_2, Tls};
+use super::tls::{ACME_TLS, HTTP_2};
 use crate::observe::outcomes::{ABANDONED_AFTER, Outcome, OutcomeCounters, OutcomeKey, OutcomeScope};
+use crate::runtime::context::Core;
 use rustls::HandshakeKind;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use twinsite_model::spec::Cidr;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use twinsite_model::RouteName;
+use twinsite_model::spec::{Cidr, TlsMode};
 
 /// The first line from a client that uses HTTP/2 without TLS (RFC 9113 section 3.3).
 const HTTP_2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n";
 
-/// A connection on which HTTP can begin.
+/// Time within which the close of a probe follows its handshake.
+const PROBE_CLOSE: Duration = Duration::from_millis(50);
+
+/// The protocol that serves a connection.
+pub(crate) enum Protocol {
+    Http1,
+    Http2,
+    Tcp(RouteName),
+}
+
+/// A connection whose protocol can begin.
 pub(crate) struct NegotiatedConnection {
     pub(crate) edge: ClientStream,
     /// The client's address. For a load balancer's own connections, the balancer's address.
     pub(crate) client: SocketAddr,
-    /// Whether HTTP/2 was negotiated.
-    pub(crate) is_http2: bool,
+    pub(crate) protocol: Protocol,
 }
 
 /// Reasons for which the handshake fails. The connection is then closed.
@@ -35,28 +53,73 @@ pub(crate) enum HandshakeError {
     /// The handshake itself was the response (RFC 8737 section 4).
     #[error("the client was a certificate authority")]
     Challenge,
+    #[error(transparent)]
+    Hello(#[from] HelloError),
+    #[error("the client was a probe of another node")]
+    Probe,
+    #[error("the port's TCP route was removed")]
+    NoRoute,
 }
 
-/// Reads the PROXY protocol header if the peer is a load balancer, then runs the TLS handshake if `tls` is set.
+/// Reads the PROXY protocol header if the peer is a load balancer, then does what the port's role needs.
 pub(crate) async fn handshake(
+    core: &Core,
     mut io: ClientIo,
-    peer: SocketAddr,
+    Endpoints { client: peer, server }: Endpoints,
+    role: PortRole,
     balancers: &[Cidr],
-    tls: Option<&Tls>,
-    outcomes: &OutcomeCounters,
+    deadline: Instant,
 ) -> Result<NegotiatedConnection, HandshakeError> {
     let mut client = peer;
     if balancers.iter().any(|prefix| prefix.contains(peer.ip().to_canonical())) {
         let named = proxy_protocol::read(&mut io).await.inspect_err(|_| count_failure("proxy_protocol"))?;
         client = named.unwrap_or(peer);
     }
-    let Some(tls) = tls else {
-        let is_http2 = io.begins_with(HTTP_2_PREFACE).await.map_err(HandshakeError::Read)?;
-        return Ok(NegotiatedConnection { edge: ClientStream::Left(io), client, is_http2 });
+    let http = |is_http2| if is_http2 { Protocol::Http2 } else { Protocol::Http1 };
+    let hello = match role {
+        PortRole::Http => {
+            let protocol = http(io.begins_with(HTTP_2_PREFACE).await.map_err(HandshakeError::Read)?);
+            return Ok(NegotiatedConnection { edge: ClientStream::Left(io), client, protocol });
+        }
+        PortRole::Https => None,
+        PortRole::Tcp if core.admission.is_node(peer.ip()) && closes_at_once(&mut io).await => {
+            return Err(HandshakeError::Probe);
+        }
+        PortRole::Tcp => Some(Hello::default()),
+        PortRole::SharedTls => Some(client_hello::read(&mut io, client, deadline).await?),
     };
+    let route =
+        hello.and_then(|hello| Some(Arc::clone(&core.table().tcp_route(server.port(), &hello)?.spec)));
+    let (edge, protocol) = match route {
+        None if role == PortRole::Tcp => return Err(HandshakeError::NoRoute),
+        None => {
+            let stream = accept_tls(io, client, core.tls.acceptor(), &core.outcomes).await?;
+            let protocol = http(stream.get_ref().1.alpn_protocol() == Some(HTTP_2));
+            (ClientStream::Right(stream), protocol)
+        }
+        Some(route) if route.tls == Some(TlsMode::Terminate) => {
+            let stream = accept_tls(io, client, &core.tls.acceptor_for(&route.alpn), &core.outcomes).await?;
+            (ClientStream::Right(stream), Protocol::Tcp(route.name.clone()))
+        }
+        Some(route) => (ClientStream::Left(io), Protocol::Tcp(route.name.clone())),
+    };
+    Ok(NegotiatedConnection { edge, client, protocol })
+}
+
+/// Recognises the probes of a port. They must not reach an upstream: MySQL blocks a host after many empty connections.
+async fn closes_at_once(io: &mut ClientIo) -> bool {
+    timeout(PROBE_CLOSE, io.read_ahead()).await.is_ok_and(|read| read.ok().is_none_or(<[u8]>::is_empty))
+}
+
+async fn accept_tls(
+    io: ClientIo,
+    client: SocketAddr,
+    acceptor: &TlsAcceptor,
+    outcomes: &OutcomeCounters,
+) -> Result<Box<TlsStream<ClientIo>>, HandshakeError> {
     let key = OutcomeKey { scope: OutcomeScope::Handshakes, client: client.ip().to_canonical() };
     let mut stall = StallGuard { outcomes, key, connection: Some(Arc::clone(&io.waiting)) };
-    let accepted = tls.acceptor().accept(io).await;
+    let accepted = acceptor.accept(io).await;
     // A protocol error or an alert is a scanner's usual result.
     if accepted.as_ref().err().is_none_or(|error| error.kind() == io::ErrorKind::InvalidData) {
         stall.connection = None;
@@ -72,8 +135,7 @@ pub(crate) async fn handshake(
     outcomes.record(key, Outcome::Served);
     let kind = if session.handshake_kind() == Some(HandshakeKind::Resumed) { "resumed" } else { "full" };
     metrics::counter!("twinsite_tls_handshakes_total", "kind" => kind).increment(1);
-    let is_http2 = session.alpn_protocol() == Some(HTTP_2);
-    Ok(NegotiatedConnection { edge: ClientStream::Right(Box::new(stream)), client, is_http2 })
+    Ok(Box::new(stream))
 }
 
 /// Counts a TLS handshake that ends after a long wait for the client's reply. The proxy's large packets may be lost.
@@ -94,6 +156,6 @@ impl Drop for StallGuard<'_> {
     }
 }
 
-fn count_failure(what: &'static str) {
+pub(super) fn count_failure(what: &'static str) {
     metrics::counter!("twinsite_proxy_greetings_failed_total", "what" => what).increment(1);
 }

@@ -57,6 +57,13 @@ impl Tls {
         &self.acceptor
     }
 
+    /// Returns an acceptor that offers these ALPN protocols in place of HTTP.
+    pub(crate) fn acceptor_for(&self, protocols: &[String]) -> TlsAcceptor {
+        let mut config = ServerConfig::clone(self.acceptor.config());
+        config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
+        TlsAcceptor::from(Arc::new(config))
+    }
+
     /// Applies the ticket secrets, challenges and certificates of a table.
     pub(crate) fn follow(&self, table: &RoutingTable) {
         self.tickets.set(&table.ticket_secrets);

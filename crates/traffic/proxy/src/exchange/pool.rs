@@ -34,7 +34,7 @@ const LINE_IDLE_MAX: Duration = Duration::from_secs(60);
 
 /// The pool of one core.
 pub(crate) struct Pool {
-    connector: Connector,
+    pub(crate) connector: Connector,
     idle: RefCell<BTreeMap<Arc<ConnectTarget>, Vec<IdleConnection>>>,
     lines: RefCell<BTreeMap<Arc<ConnectTarget>, Vec<Http2Connection>>>,
     /// Held while an HTTP/2 connection is being opened.

@@ -34,6 +34,11 @@ fn tcp_socket(stream: &Stream) -> Option<&TcpStream> {
     if let Socket::Left(socket) = socket { Some(socket) } else { None }
 }
 
+/// Makes the close of a connection a reset.
+pub(crate) fn reset_on_close(stream: &Stream) {
+    drop(tcp_socket(stream).map(TcpStream::set_zero_linger)); // fails only if the socket is already broken
+}
+
 /// Makes the kernel send a keep-alive each second, or returns to its default. Returns the local and the remote address.
 pub(crate) fn watch_closely(stream: &Stream, is_close: bool) -> Option<(SocketAddr, SocketAddr)> {
     const SECOND: Duration = Duration::from_secs(1);

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
+use twinsite_model::spec::Scheme;
 use twinsite_model::{ClusterName, RouteName, UpstreamName};
 
 /// Mode of a new file. Its lines hold the addresses of clients.
@@ -73,6 +74,18 @@ impl Record {
             ),
             route: route.cloned(),
             ..Self::unparsed(origin, version)
+        }
+    }
+
+    /// Creates the entry of a connection to a TCP route.
+    pub(crate) fn of_tcp(client: IpAddr, route: &RouteName) -> Self {
+        let origin =
+            Origin { client: client.to_canonical(), port: 0, is_trusted: false, scheme: Scheme::Http };
+        Self {
+            scheme: "tcp",
+            version: "",
+            route: Some(route.clone()),
+            ..Self::unparsed(origin, Version::HTTP_11)
         }
     }
 
@@ -182,7 +195,6 @@ impl LogFile {
 mod tests {
     use super::*;
     use std::time::Instant;
-    use twinsite_model::spec::Scheme;
 
     fn record(path: &str) -> Record {
         let cluster = ClusterName::new("test").unwrap();

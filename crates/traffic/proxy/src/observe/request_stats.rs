@@ -71,6 +71,13 @@ impl RequestStats {
         add(&slot.bytes_out, counts.bytes_out);
     }
 
+    /// Counts the bytes of a TCP route's connection. Only the core with this number may call this.
+    pub(crate) fn count_bytes(&self, core: usize, bytes_in: u64, bytes_out: u64) {
+        let Some(slot) = self.cores.get(core) else { return };
+        add(&slot.bytes_in, bytes_in);
+        add(&slot.bytes_out, bytes_out);
+    }
+
     fn sum(&self, of: impl Fn(&Slot) -> &AtomicU64) -> u64 {
         self.cores.iter().map(|slot| of(slot).load(Ordering::Relaxed)).fold(0, u64::wrapping_add)
     }

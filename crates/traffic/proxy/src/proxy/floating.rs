@@ -4,12 +4,12 @@ use super::Proxy;
 use crate::accept::group::{CloseMode, ConnectionCounts, CountGuard, CounterKind, Group, Phase};
 use crate::accept::lease_check::LeaseCheck;
 use crate::accept::listeners::Endpoints;
+use crate::accept::port_role::PortRole;
 use crate::runtime::cores::AcceptedConnection;
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::FloatingIpName;
-use twinsite_model::spec::Scheme;
 
 /// Maximum time for connections to close gracefully.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -41,9 +41,9 @@ impl Proxy {
         let table = self.inner.table.load();
         let Some(core) = self.inner.cores.least_busy() else { return };
         let Some(ends @ Endpoints { client, server }) = Endpoints::of(&stream) else { return };
-        let scheme = table.scheme_at(authority.ip(), server.port());
+        let role = table.port_role(table.scheme_at(authority.ip(), server.port()), server.port());
         self.inner.clients.note(authority.ip(), server.port(), client.ip());
-        let is_clear = scheme == Scheme::Http;
+        let is_clear = role == PortRole::Http;
         let Some(permit) =
             self.inner.admission.acquire(&core.taken, &stream, client.ip(), &table.limits, is_clear)
         else {
@@ -52,7 +52,7 @@ impl Proxy {
         let is_remote = server.ip() != client.ip() && !self.inner.clients.is_inner(client.ip());
         let (group, counted) = self.join_group(&authority, is_remote && !permit.is_for_rejection());
         let open = self.inner.connections.track((client, server.port()), &group);
-        core.give(AcceptedConnection { stream, ends, scheme, group, counted, permit, open });
+        core.give(AcceptedConnection { stream, ends, role, group, counted, permit, open });
     }
 
     /// Counts the connection under the lock, so that it cannot join a group that is being detached.

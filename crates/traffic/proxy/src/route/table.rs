@@ -1,9 +1,11 @@
 //! The routing table: all data that requests need, derived from the replicated state.
 
 mod closed;
+mod tcp_routes;
 mod tiers;
 mod update;
 
+pub(crate) use tcp_routes::TcpRoute;
 pub(crate) use update::{TableStats, TableUpdate};
 
 use super::basic_auth::BasicAuth;
@@ -40,6 +42,7 @@ pub(crate) struct RoutingTable {
     /// The state that the table is derived from.
     state: Arc<State>,
     pub(crate) routes: Arc<[Route]>,
+    pub(crate) tcp_routes: Arc<[TcpRoute]>,
     pub(crate) upstreams: Arc<[Upstream]>,
     index: Arc<BTreeMap<UpstreamName, usize>>,
     by_id: Arc<BTreeMap<u64, usize>>,
@@ -77,6 +80,8 @@ pub(crate) struct Upstream {
     pub(crate) idle_max: Duration,
     /// Its `connections_max`, and the places within it. They outlive tables while that limit stays the same.
     pub(crate) slots: Option<(u32, Arc<Semaphore>)>,
+    /// Whether it keeps its connections only while it is the primary.
+    may_be_replica: bool,
     /// The sets that contain it.
     sets: Vec<usize>,
     pub(crate) load: Arc<UpstreamLoad>,
@@ -162,6 +167,18 @@ impl Drop for UpstreamGuard {
     }
 }
 
+/// The upstreams of an HTTP or TCP route, and the way in which it chooses one.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Selection {
+    /// Its upstreams, as an index into the table's sets.
+    set: usize,
+    pub(crate) balance: Balance,
+    /// Whether its upstreams have different weights.
+    pub(crate) is_uneven: bool,
+    /// Whether it uses no upstream that may be a replica.
+    is_primary_only: bool,
+}
+
 #[derive(Debug)]
 pub(crate) struct Route {
     pub(crate) name: RouteName,
@@ -193,13 +210,11 @@ pub(crate) struct Route {
     pub(crate) request_edits: Option<Edits>,
     pub(crate) response_edits: Option<Edits>,
     pub(crate) compress: Vec<Compression>,
-    pub(crate) balance: Balance,
+    pub(crate) selection: Selection,
     pub(crate) hash_key: Option<Template>,
     pub(crate) failure_rule: Option<FailureRule>,
     /// The body limit, if it differs from that of the proxy.
     pub(crate) body_bytes_max: Option<u64>,
-    /// Whether its upstreams have different weights.
-    pub(crate) is_uneven: bool,
     pub(crate) rooms: RoomSelector,
     pub(crate) sticky: Option<Sticky>,
     /// The protocols besides WebSocket to which a request may upgrade.
@@ -210,8 +225,6 @@ pub(crate) struct Route {
     pub(crate) overdue_after: Duration,
     pub(crate) body_idle_timeout: Duration,
     pub(crate) tunnel_idle_timeout: Duration,
-    /// Its upstreams, as an index into the table's sets.
-    set: usize,
 }
 
 /// A response that a route produces without an upstream.
@@ -227,6 +240,7 @@ impl RoutingTable {
         Self {
             state: Arc::default(),
             routes: Arc::default(),
+            tcp_routes: Arc::default(),
             upstreams: Arc::default(),
             index: Arc::default(),
             by_id: Arc::default(),
@@ -275,18 +289,23 @@ impl RoutingTable {
 
     /// The upstream of that name, if the route may use it.
     pub(crate) fn of_route(&self, route: &Route, name: &UpstreamName) -> Option<&Upstream> {
-        self.upstream(name).filter(|upstream| self.sets[route.set].contains(upstream.index))
+        self.upstream(name).filter(|upstream| self.sets[route.selection.set].contains(upstream.index))
     }
 
     /// The upstream with this id, if the route may use it.
     pub(crate) fn of_route_by_id(&self, route: &Route, id: u64) -> Option<&Upstream> {
+        self.selected(&route.selection, id)
+    }
+
+    /// The upstream with this id, if it belongs to the selection.
+    pub(crate) fn selected(&self, selection: &Selection, id: u64) -> Option<&Upstream> {
         let index = *self.by_id.get(&id)?;
-        self.sets[route.set].contains(index).then(|| &self.upstreams[index])
+        self.sets[selection.set].contains(index).then(|| &self.upstreams[index])
     }
 
     /// Whether a room stays at the upstream even without tunnels.
     pub(crate) fn keeps_rooms(&self, route: &Route, upstream: &Upstream) -> bool {
-        self.set_keeps_rooms(route.set, upstream)
+        self.set_keeps_rooms(route.selection.set, upstream)
     }
 
     fn set_keeps_rooms(&self, set: usize, upstream: &Upstream) -> bool {
@@ -294,7 +313,11 @@ impl RoutingTable {
     }
 
     /// Whether the tunnels to an upstream must close: it is lost, and each of its routes has an alternative.
+    /// Or it is no longer the primary.
     pub(crate) fn gives_up(&self, upstream: &Upstream) -> bool {
+        if upstream.may_be_replica {
+            return self.unhealthy.contains_key(&upstream.index);
+        }
         upstream.load.is_lost() && !upstream.sets.iter().any(|set| self.set_keeps_rooms(*set, upstream))
     }
 
@@ -305,13 +328,17 @@ impl RoutingTable {
     /// more likely at fault, and rejecting every request would not help.
     pub(crate) fn tiers<'a>(
         &'a self,
-        route: &'a Route,
+        selection: &'a Selection,
         ip: Option<&FloatingIpName>,
     ) -> impl Iterator<Item = &'a [usize]> {
         const ORDER: [Verdict; 4] =
             [Verdict::Healthy, Verdict::Unknown, Verdict::Draining, Verdict::Unhealthy];
-        let set = &*self.sets[route.set];
-        let verdicts = ORDER.into_iter().filter(|verdict| *verdict != Verdict::Unhealthy || set.is_all_bad());
+        let set = &*self.sets[selection.set];
+        let verdicts = ORDER.into_iter().filter(|verdict| match verdict {
+            Verdict::Healthy | Verdict::Draining => true,
+            Verdict::Unknown => !selection.is_primary_only,
+            Verdict::Unhealthy => !selection.is_primary_only && set.is_all_bad(),
+        });
         let sites = self.site_order(ip);
         verdicts.flat_map(move |verdict| {
             let by_site = set.with_verdict(verdict);
@@ -321,7 +348,7 @@ impl RoutingTable {
 }
 
 impl Route {
-    fn new(spec: &RouteSpec, set: usize, is_uneven: bool, tally: Arc<RequestStats>) -> Self {
+    fn new(spec: &RouteSpec, selection: Selection, tally: Arc<RequestStats>) -> Self {
         let path = PathPattern::new(&spec.path, spec.normalize_path);
         let is_closed =
             spec.basic_auth.is_some() || spec.respond.as_ref().is_some_and(|respond| respond.status >= 400);
@@ -350,8 +377,7 @@ impl Route {
             request_edits: edits(&spec.request_headers),
             response_edits: edits(&spec.response_headers),
             compress: spec.compress.clone(),
-            balance: spec.balance,
-            is_uneven,
+            selection,
             rooms: RoomSelector::of(spec),
             sticky: spec.sticky,
             upgrades: spec.upgrades.clone(),
@@ -360,7 +386,6 @@ impl Route {
             overdue_after: overdue_after(spec.eject_latency.map(|limit| limit.0), spec.response_timeout.0),
             body_idle_timeout: spec.body_idle_timeout.0,
             tunnel_idle_timeout: spec.tunnel_idle_timeout.0,
-            set,
         }
     }
 

@@ -4,11 +4,11 @@ use crate::accept::admission::ConnectionPermit;
 use crate::accept::connection_tracker::TrackedConnection;
 use crate::accept::group::{CountGuard, Group};
 use crate::accept::listeners::Endpoints;
+use crate::accept::port_role::PortRole;
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::sync::mpsc;
-use twinsite_model::spec::Scheme;
 
 /// A core may exceed the least busy core by an eighth plus this many connections before new ones are moved.
 /// Moving one has a small kernel cost.
@@ -69,7 +69,7 @@ impl Cores {
 pub(crate) struct AcceptedConnection {
     pub(crate) stream: TcpStream,
     pub(crate) ends: Endpoints,
-    pub(crate) scheme: Scheme,
+    pub(crate) role: PortRole,
     pub(crate) group: Arc<Group>,
     pub(crate) counted: CountGuard,
     pub(crate) permit: ConnectionPermit,

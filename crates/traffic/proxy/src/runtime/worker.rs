@@ -6,6 +6,7 @@ use crate::accept::admission::Admission;
 use crate::accept::connection::serve;
 use crate::accept::group::{CounterKind, Group};
 use crate::accept::listeners::{BACKLOG, Endpoints};
+use crate::accept::port_role::PortRole;
 use crate::accept::tls::Tls;
 use crate::balance::RoundRobin;
 use crate::balance::live_rooms::LiveRooms;
@@ -157,12 +158,12 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
     loop {
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            Some(AcceptedConnection { stream, ends, scheme, group, counted, permit, open }) = given.recv() => {
+            Some(AcceptedConnection { stream, ends, role, group, counted, permit, open }) = given.recv() => {
                 let core = Rc::clone(&core);
                 let place = ConnectionGuard { _counted: counted, permit, _open: open };
                 tokio::task::spawn_local(async move {
                     match stream.set_nonblocking(true).and_then(|()| tokio::net::TcpStream::from_std(stream)) {
-                        Ok(stream) => serve(core, stream, ends, scheme, group, place).await,
+                        Ok(stream) => serve(core, stream, ends, role, group, place).await,
                         Err(error) => tracing::warn!(%error, "cannot hand the connection over to a worker"),
                     }
                 });
@@ -202,23 +203,24 @@ impl CoreListener {
     fn admit(&self, stream: tokio::net::TcpStream) {
         let Some(ends) = Endpoints::of(&stream) else { return };
         let table = self.core.table();
-        let is_clear = self.scheme == Scheme::Http;
+        let role = table.port_role(self.scheme, ends.server.port());
+        let is_clear = role == PortRole::Http;
         let Some(core) = self.cores.for_new_connection(self.core.number) else { return };
         let Some(permit) =
             self.core.admission.acquire(&core.taken, &stream, ends.client.ip(), &table.limits, is_clear)
         else {
             return;
         };
-        let (scheme, group) = (self.scheme, Arc::clone(&self.own));
+        let group = Arc::clone(&self.own);
         let counted = group.count(CounterKind::Connection);
         if core.number == self.core.number {
             let place = ConnectionGuard { _counted: counted, permit, _open: None };
-            tokio::task::spawn_local(serve(Rc::clone(&self.core), stream, ends, scheme, group, place));
+            tokio::task::spawn_local(serve(Rc::clone(&self.core), stream, ends, role, group, place));
             return;
         }
         match stream.into_std() {
             Ok(stream) => {
-                core.give(AcceptedConnection { stream, ends, scheme, group, counted, permit, open: None });
+                core.give(AcceptedConnection { stream, ends, role, group, counted, permit, open: None });
             }
             Err(error) => tracing::warn!(%error, "cannot hand the connection over to a worker"),
         }

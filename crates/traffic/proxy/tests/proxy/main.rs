@@ -16,6 +16,7 @@ mod pooling;
 mod programs;
 mod routing;
 mod streams;
+mod tcp_routes;
 mod upgrades;
 mod upstream_connections;
 mod upstreams;

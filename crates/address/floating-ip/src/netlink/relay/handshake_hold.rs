@@ -25,8 +25,10 @@ pub struct HandshakeHold {
 }
 
 impl HandshakeHold {
-    /// Needs `CAP_NET_ADMIN`.
-    pub fn begin(ports: Vec<SocketAddr>) -> io::Result<Self> {
+    /// Needs `CAP_NET_ADMIN`. A port without a listener goes on refusing its clients.
+    pub fn begin(mut ports: Vec<SocketAddr>) -> io::Result<Self> {
+        let listeners = HostListeners::read()?;
+        ports.retain(|port| listeners.in_the_way(*port).next().is_some());
         let rules = ports.iter().flat_map(|port| OPENING_FLAGS.map(|flags| drop_opening(*port, flags)));
         let name = format!("twreload{}", std::process::id());
         Ok(Self { _table: OwnedTable::create(NetfilterProtoFamily::Inet, &name, None, rules)?, ports })

@@ -40,6 +40,8 @@ pub(crate) enum Evidence {
     Unable,
     /// The node's own check of the files of its routes.
     Files,
+    /// The commands of the node's `[program]`.
+    Program,
     /// The node's own probes of the upstreams.
     Upstreams,
     /// The verdicts on the upstreams of its site.
@@ -64,7 +66,7 @@ impl Evidence {
             Self::Loss => DisabledRule::LossIgnored,
             Self::Unable => DisabledRule::UnableOwnerStays,
             Self::Upstreams => DisabledRule::OwnProbesIgnored,
-            Self::Files | Self::Site => return false,
+            Self::Files | Self::Program | Self::Site => return false,
         })
     }
 }

@@ -89,7 +89,7 @@ fn concerns(
     let probes = || old.upstreams != new.upstreams || health() || old.redis != new.redis;
     let certificates = || old.certificates != new.certificates || old.acme != new.acme;
     let addresses = || old.floating_ips != new.floating_ips;
-    let routes = || old.routes != new.routes;
+    let routes = || old.routes != new.routes || old.tcp_routes != new.tcp_routes;
     match cause {
         Cause::Missing { nodes, .. } => nodes
             .iter()
@@ -115,6 +115,16 @@ fn concerns(
         },
         Cause::Alarm(alarm) => match alarm {
             Alarm::NotServed { obstacle: Obstacle::OwnersFailed { .. }, .. } => true,
+            Alarm::TcpRouteDown { route } => {
+                let of = |spec: &ClusterSpec| {
+                    let routes = spec.tcp_routes.iter().filter(|known| known.name == *route);
+                    routes
+                        .flat_map(|route| &route.upstreams)
+                        .map(|name| spec.upstream(name).cloned())
+                        .collect::<Vec<_>>()
+                };
+                health() || of(old) != of(new)
+            }
             Alarm::RequestsFail { .. } => probes() || routes() || certificates() || old.proxy != new.proxy,
             Alarm::RedisMissing | Alarm::RedisAlone { .. } | Alarm::RedisImpaired { .. } => {
                 old.redis != new.redis
@@ -123,6 +133,7 @@ fn concerns(
                 old.media != new.media || old.sites != new.sites
             }
             Alarm::CertificateNotRenewed { .. } => certificates(),
+            Alarm::EntranceClosed { .. } => false,
             _ => alarm.ip().is_some() && addresses(),
         },
         Cause::Change { .. } | Cause::Paused | Cause::Vacant(_) => false,

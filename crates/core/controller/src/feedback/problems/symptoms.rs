@@ -7,7 +7,7 @@ use crate::feedback::notice::{Alarm, Drift, Obstacle};
 use crate::feedback::{alarms, certificates};
 use crate::moves::placement;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{FloatingIpName, NodeId, SiteName};
+use twinsite_model::{FloatingIpName, NodeId, SiteName, UpstreamName, Verdict};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Symptom {
@@ -35,7 +35,21 @@ pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
     found.extend(conditions.into_iter().map(Symptom::Alarm));
     found.extend(view.state.pause.iter().map(|_| Symptom::Paused));
     found.extend(certificates::are_missing(view).then_some(Symptom::NoCertificate));
-    let sites = view.spec.sites.iter().filter(|site| view.health(&site.name).unhealthy > 0);
+    let has_failed = |name: &&UpstreamName| {
+        view.state.verdict(name) == Verdict::Unhealthy && !view.spec.may_be_replica(name)
+    };
+    let of_tcp: Vec<_> = view
+        .index
+        .tcp_upstreams
+        .iter()
+        .filter(has_failed)
+        .filter_map(|name| view.index.upstream_site(name))
+        .collect();
+    let sites = view
+        .spec
+        .sites
+        .iter()
+        .filter(|site| view.health(&site.name).unhealthy > 0 || of_tcp.contains(&&site.name));
     found.extend(sites.map(|site| Symptom::Unhealthy(site.name.clone())));
     found.extend(
         view.spec

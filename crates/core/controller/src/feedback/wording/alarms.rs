@@ -40,6 +40,8 @@ pub const fn consequence(alarm: &Alarm) -> &'static str {
         Alarm::MediaLost { .. } => "Participants on those instances have no audio or video.",
         Alarm::EntranceClosed { .. } => "Clients must use the first entrance.",
         Alarm::SiteUnhealthy { .. } => "An unhealthy upstream gets no new clients.",
+        Alarm::TcpRouteDown { .. } => "The clients of that route are not served.",
+        Alarm::ProgramFails { .. } => "The clients of that program may not be served.",
         Alarm::RedisMissing => "Users cannot log in, and requests that need a session fail.",
         Alarm::CertificateNotRenewed { .. } => "Browsers reject the service without a valid certificate.",
         Alarm::CertificateEnds { .. } => "After that day, the nodes reject each other and the cluster stops.",
@@ -108,8 +110,16 @@ pub fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'sta
             if *is_manual {
                 "`twinsite switchover --return` opens it."
             } else {
-                "Check the network between the sites. It opens again by itself."
+                "Check the network between the sites. It opens again automatically."
             },
+        ),
+        Alarm::TcpRouteDown { route } => (
+            format!("No upstream of the TCP route {route} is healthy"),
+            "`twinsite upstream list` shows the evidence.",
+        ),
+        Alarm::ProgramFails { node, why } => (
+            format!("The program on the owner {} fails: {why}", name(*node)),
+            "Repair it on that host. The address moves if the program works on another one.",
         ),
         Alarm::SiteUnhealthy { site } => {
             (format!("No upstream at {site} is healthy"), "`twinsite upstream list` shows the evidence.")

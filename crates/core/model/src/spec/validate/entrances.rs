@@ -13,7 +13,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     }
 }
 
-/// A key, what is wrong with it, and the remedy.
+/// A key, its problem, and the remedy.
 type Problem = (&'static str, String, &'static str);
 
 fn join_problem(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec) -> Option<Problem> {
@@ -62,7 +62,7 @@ fn node_problem(spec: &ClusterSpec, ip: &FloatingIpSpec) -> Option<Problem> {
     }
 }
 
-/// Warns of the layouts that protect nothing, or that stall browsers.
+/// Warns of the layouts that give no protection, or that stall browsers.
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
     for (index, ip) in spec.floating_ips.iter().enumerate() {
         let key = |field| key("floating_ip", index, &ip.name, field);

@@ -85,7 +85,7 @@ fn check_forwarding(spec: &ClusterSpec, findings: &mut Findings) {
             "remove it, or let another provider move the address",
         );
     }
-    for (index, upstream) in spec.upstreams.iter().enumerate() {
+    for (index, upstream) in spec.upstreams.iter().enumerate().filter(|(_, upstream)| !upstream.is_tcp()) {
         let place = || key("upstream", index, &upstream.name, "address");
         let Ok(address) = upstream.address.parse::<SocketAddr>() else {
             findings.add(

@@ -47,6 +47,7 @@ fn check_health(health: &HealthSpec, findings: &mut Findings) {
         path: Some(health.path.clone()).filter(|path| *path != HealthSpec::default().path),
         host: health.host.clone(),
         port: health.port,
+        protocol: None,
         status: health.status.clone(),
     };
     super::probes::check("health", health.probe, &written, findings);
@@ -109,7 +110,7 @@ fn redis_url(url: &str) -> Result<(), &'static str> {
 
 fn check_policy(spec: &ClusterSpec, policy: &PolicySpec, findings: &mut Findings) {
     let mut healthy_at_most: BTreeMap<_, u64> = BTreeMap::new();
-    for upstream in &spec.upstreams {
+    for upstream in spec.http_upstreams() {
         *healthy_at_most.entry(&upstream.site).or_default() += 1;
     }
     let most = healthy_at_most.values().max().copied().unwrap_or(0);

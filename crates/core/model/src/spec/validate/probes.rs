@@ -3,7 +3,7 @@
 use super::findings::Findings;
 use super::syntax::{host_and_port, path_pattern};
 use crate::spec::values::host_name::is_host_name;
-use crate::spec::{ProbeKind, ProbeOverrides};
+use crate::spec::{ProbeKind, ProbeOverrides, UpstreamProtocol};
 
 /// Maximum number of expected status codes.
 const STATUSES_MAX: usize = 400;
@@ -40,6 +40,13 @@ pub(super) fn check(table: &str, kind: ProbeKind, probe: &ProbeOverrides, findin
     }
     if let Some(port) = probe.port {
         findings.number(key("port"), port.into(), 1..=65_535);
+    }
+    if probe.protocol.is_some_and(|protocol| kind == ProbeKind::Tcp || protocol == UpstreamProtocol::Tcp) {
+        findings.add(
+            key("protocol"),
+            "only a probe with a request has one",
+            "write `path`, and `http` or `https` here",
+        );
     }
     findings.count(&key("status"), probe.status.len(), 0..=STATUSES_MAX);
     for status in probe.status.iter().take(STATUSES_MAX) {

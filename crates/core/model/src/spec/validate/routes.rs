@@ -228,7 +228,7 @@ fn check_direct_response(key: &impl Fn(&str) -> String, route: &RouteSpec, findi
 }
 
 pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
-    if spec.routes.is_empty() {
+    if spec.routes.is_empty() && spec.tcp_routes.is_empty() {
         findings.add("route", "there are none: every request gets a 404", "add a [[route]]");
     }
     for (index, route) in spec.routes.iter().enumerate() {

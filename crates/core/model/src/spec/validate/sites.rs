@@ -28,7 +28,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
     }
     for (index, site) in sites() {
         let announced = key("site", index, &site.name, "announced_ip");
-        let has_upstreams = spec.upstreams.iter().any(|upstream| upstream.site == site.name);
+        let has_upstreams = spec.http_upstreams().any(|upstream| upstream.site == site.name);
         match site.announced_ip {
             Some(_) if site.witness => {
                 findings.add(announced, "a witness site serves no traffic", "remove it, or remove `witness`");

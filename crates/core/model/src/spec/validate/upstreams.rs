@@ -75,12 +75,16 @@ fn check_upstream(spec: &ClusterSpec, index: usize, upstream: &UpstreamSpec, fin
     }
     super::probes::check(
         &key("health"),
-        spec.health.probe_with(&upstream.health).kind,
+        spec.health.probe_with(&upstream.probe_overrides()).kind,
         &upstream.health,
         findings,
     );
+    if upstream.is_tcp() && (upstream.media_ports.is_some() || upstream.keep_alive_timeout.is_some()) {
+        let remedy = "remove `media_ports` and `keep_alive_timeout`";
+        findings.add(key("protocol"), "a `tcp` upstream has no media and no idle connections", remedy);
+    }
     findings.number(key("weight"), upstream.weight.into(), 1..=1_000);
-    if !upstream.tls.is_default() && upstream.protocol != UpstreamProtocol::Https {
+    if !upstream.tls.is_default() && !upstream.uses_tls() {
         findings.add(
             key("tls"),
             "it configures certificate verification, but the upstream does not use TLS",
@@ -129,7 +133,7 @@ fn check_dynamic(spec: &ClusterSpec, upstream: &UpstreamSpec, key: String, findi
     if upstream.address.parse::<std::net::SocketAddr>().is_ok() {
         let problem = format!("`{}` has no name to resolve", upstream.address);
         findings.add(key, problem, "write a host name in `address`, or remove `dynamic`");
-    } else if floats || upstream.media_ports.is_some() {
+    } else if (floats && !upstream.is_tcp()) || upstream.media_ports.is_some() {
         findings.add(
             key,
             "media ports belong to one fixed instance",
@@ -159,7 +163,9 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
                 "write `ca_file` with the certificate that signed the upstream's, and remove `verify = false`",
             );
         }
-        let port_of_tls = upstream.address.ends_with(":443") && upstream.protocol != UpstreamProtocol::Https;
+        let port_of_tls = upstream.address.ends_with(":443")
+            && upstream.protocol != UpstreamProtocol::Https
+            && !upstream.is_tcp();
         if port_of_tls {
             findings.add(
                 key("upstream", index, &upstream.name, "protocol"),

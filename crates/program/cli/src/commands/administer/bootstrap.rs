@@ -76,6 +76,9 @@ pub struct InitArguments {
     /// Serve these host names by HTTPS, with certificates from Let's Encrypt; this accepts its terms of service
     #[arg(long, value_name = "HOST,...", value_delimiter = ',', requires = "floating_ip")]
     pub https: Vec<String>,
+    /// Share port 443 with TURN under this host name; coturn listens at port 3478 on each instance's host
+    #[arg(long, value_name = "HOST", requires_all = ["https", "instances"])]
+    pub turn: Option<String>,
     /// Order the certificates at another authority: its directory's URL, or `staging` for Let's Encrypt's test authority
     #[arg(long, value_name = "URL", requires = "https")]
     pub acme_directory: Option<String>,
@@ -89,7 +92,7 @@ pub struct InitArguments {
     #[arg(long, value_enum, default_value_t = InitProfileArgument::Wan)]
     pub profile: InitProfileArgument,
     /// Use an existing specification instead of the options above
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["sites", "witness", "instances", "announced", "floating_ip", "servers", "redis", "https", "service"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["sites", "witness", "instances", "announced", "floating_ip", "servers", "redis", "https", "service", "second_address", "turn"])]
     pub spec: Option<PathBuf>,
     /// Your name, as recorded in the journal
     #[arg(long, default_value = "admin", value_name = "NAME")]
@@ -251,6 +254,7 @@ fn draft(arguments: &InitArguments) -> SpecDraft {
         redis: arguments.redis.clone(),
         service: arguments.service,
         https: arguments.https.clone(),
+        turn: arguments.turn.clone(),
         acme_directory: arguments
             .acme_directory
             .clone()

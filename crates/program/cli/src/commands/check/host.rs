@@ -2,7 +2,7 @@
 
 use super::findings::Findings;
 use super::user::EffectiveUser;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use twinsite_floating_ip::{HostListener, HostListeners, is_local, relay_obstacle};
 use twinsite_node::tasks::{may_hold, relayed_addresses, taken_ports, test_message};
@@ -72,6 +72,7 @@ fn addresses(loaded: &HostConfig, runner: &EffectiveUser) -> Findings {
     let own = [("node.peer", me.peer), ("node.api", me.api)].into_iter();
     let own = own.chain(me.http.iter().chain(&me.https).map(|address| ("node.http or https", *address)));
     let own = own.chain(loaded.node.metrics.iter().map(|metrics| ("metrics.listen", metrics.listen)));
+    found.warnings.extend(entrances_without_route(loaded));
     let listeners = HostListeners::read().unwrap_or_default();
     for (key, address) in own {
         if !here(&address) {
@@ -91,6 +92,25 @@ fn addresses(loaded: &HostConfig, runner: &EffectiveUser) -> Findings {
     found
 }
 
+/// Warns of each second entrance that this node should probe, but to which its host has no route.
+fn entrances_without_route(loaded: &HostConfig) -> impl Iterator<Item = String> {
+    let probed = loaded.spec.floating_ips.iter().filter(|ip| ip.joins.is_some() && loaded.me.kind.votes());
+    probed.filter(|ip| !has_route(ip.address)).map(|ip| {
+        format!(
+            "this host has no route to {}, so it cannot watch the entrance `{}`: give it IPv{}",
+            ip.address,
+            ip.name,
+            if ip.address.is_ipv4() { 4 } else { 6 }
+        )
+    })
+}
+
+/// Queries the kernel without sending a packet.
+fn has_route(to: IpAddr) -> bool {
+    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    UdpSocket::bind((any, 0)).and_then(|socket| socket.connect((to, 1))).is_ok()
+}
+
 /// Name of the program behind a listener, unless it may be the running node.
 fn other_program(listener: &HostListener) -> Option<String> {
     let program = listener.program()?;
@@ -106,6 +126,9 @@ fn files(loaded: &HostConfig, config: &Path, runner: &EffectiveUser) -> Vec<Stri
     let files = files.chain(certificates.flat_map(|certificate| [&*certificate.chain, &*certificate.key]));
     let sessions = [&node.sessions.username_file, &node.sessions.password_file, &node.sessions.ca_file];
     let files = files.chain(sessions.into_iter().flatten().map(AsRef::as_ref));
+    let commands = node.program.iter().flat_map(|program| [&program.check, &program.on_change]).flatten();
+    let files =
+        files.chain(commands.map(|command| Path::new(&command.program)).filter(|path| path.is_absolute()));
     let own = files.filter(|file| *runner == EffectiveUser::Caller || !file.starts_with(&handed_over));
     own.filter_map(|file| runner.cannot_read(file)).collect()
 }

@@ -161,7 +161,7 @@ mod tests {
             "| `retry_percent` | `20` |",
             "| `eject_for` | `\"5s\"` |",
             "| `lease` | wan: `\"3s\"`, lan: `\"300ms\"` |",
-            "| `ports` | required |",
+            "| `provider` | required |",
             "`\"ip_hash\"`: ",
         ] {
             assert!(page.contains(expected), "{expected}");

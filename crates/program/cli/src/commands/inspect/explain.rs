@@ -125,7 +125,7 @@ pub(crate) fn text(explained: &v1::Explanation) -> String {
 /// Formats the media address that each instance announces, its age, and the expected address if that differs.
 pub(crate) fn announced_text(upstreams: &[v1::UpstreamState]) -> String {
     let mut text = "announced for media\n".to_owned();
-    for upstream in upstreams {
+    for upstream in upstreams.iter().filter(|upstream| !upstream.tcp) {
         let v1::UpstreamState { name, site, announced_ip, announced_since_ms, expected_ip, .. } = upstream;
         let what = match (announced_ip.as_str(), expected_ip.as_str()) {
             ("", expected) if upstream.invalid_announcement.is_some() => {

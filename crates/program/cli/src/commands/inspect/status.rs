@@ -372,7 +372,7 @@ impl<'a> StatusScreen<'a> {
             text.push_str(&format!("  PENDING    {pending}\n"));
         }
         let mut announced = std::collections::BTreeMap::<(&str, &str), u32>::new();
-        for upstream in &self.state.upstreams {
+        for upstream in self.state.upstreams.iter().filter(|upstream| !upstream.tcp) {
             *announced.entry((&upstream.site, &upstream.announced_ip)).or_default() += 1;
         }
         let announced = announced.into_iter().map(|((site, address), count)| {

@@ -22,7 +22,7 @@ pub(crate) fn upstreams_text(state: &v1::State) -> String {
         column.set_constraint(ColumnConstraint::Hidden);
     }
     for upstream in &state.upstreams {
-        let verdict = format::verdict(upstream.verdict());
+        let verdict = if upstream.not_primary { "not primary" } else { format::verdict(upstream.verdict()) };
         let since = format::ago(upstream.since_ms);
         // Without the leader, the evidence is that of the last change of the verdict.
         let age =
@@ -66,6 +66,8 @@ pub(crate) fn upstream_json(upstream: &v1::UpstreamState) -> Value {
         "site": upstream.site,
         "address": upstream.address,
         "verdict": format::verdict(upstream.verdict()),
+        "tcp": upstream.tcp,
+        "not_primary": upstream.not_primary,
         "since_ms": upstream.since_ms,
         "evidence": upstream.evidence,
         "evidence_age_ms": upstream.evidence_age_ms,

@@ -52,8 +52,11 @@ pub(super) async fn run(arguments: &SessionsMoveArguments) -> Result<Exit, CliEr
 pub(super) async fn evacuate(arguments: &SessionsMoveArguments) -> Result<EvacuationSummary, CliError> {
     let client = connect(&arguments.client)?;
     let state = client.state().await?.state.unwrap_or_default();
-    let (there, leaving): (Vec<_>, Vec<_>) =
-        state.upstreams.iter().partition(|upstream| upstream.site == arguments.to.as_str());
+    let (there, leaving): (Vec<_>, Vec<_>) = state
+        .upstreams
+        .iter()
+        .filter(|upstream| !upstream.tcp)
+        .partition(|upstream| upstream.site == arguments.to.as_str());
     let is_well = |upstream: &&&v1::UpstreamState| upstream.verdict() == v1::Verdict::Healthy;
     let spec: Option<ClusterSpec> = serde_json::from_str(&state.spec_json).ok();
     let healthy = there.iter().filter(is_well).map(|upstream| upstream.name.clone());

@@ -12,9 +12,10 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use twinsite_api::v1::r#move::To;
+use twinsite_api::view::carrying;
 use twinsite_api::{Client, v1};
-use twinsite_model::spec::{FloatingIpSpec, HumanDuration, RouteSpec};
-use twinsite_model::{ClusterSpec, MoveKind, SiteName};
+use twinsite_model::spec::{AnnounceMode, FloatingIpSpec, HumanDuration, RouteSpec};
+use twinsite_model::{ClusterSpec, MoveKind, NodeId, SiteName};
 
 /// Period over which the remaining rooms move.
 const ROOMS_MOVE_OVER: Duration = Duration::from_mins(1);
@@ -76,22 +77,59 @@ impl Steps<'_> {
                 ip.name
             )));
         }
-        self.empty_upstreams(to).await?;
+        let leaving = self.leaving_upstreams(to).await?;
+        // The participants of a moved room should return through the site that stays. But a call whose media goes to
+        // the address would not outlast its move.
+        let moves_media = spec.sites.iter().any(|site| site.announce == AnnounceMode::Floating);
+        if moves_media {
+            self.empty_upstreams(to, &leaving).await?;
+        }
         for ip in moving {
             self.move_to(ip, to).await?;
             if ip.joins.is_some() {
                 self.open(ip).await?;
             }
         }
+        if !moves_media {
+            self.empty_upstreams(to, &leaving).await?;
+        }
         for ip in closing {
             self.client.set_entrance(ip.name.as_str(), false, "its site is emptied for maintenance").await?;
             self.note(&format!("{} is closed", ip.name), json!({ "closed": ip.name }))?;
         }
-        self.move_redis(to).await
+        self.move_redis(to).await?;
+        let leaves = |member: &&v1::Member| spec.node(NodeId(member.id)).is_some_and(|node| node.site != *to);
+        for member in self.members().await?.iter().filter(leaves) {
+            if let Some(count) = member.carried_connections.filter(|count| *count > 0) {
+                let line =
+                    format!("{} {}; a client reconnects when that host stops", member.name, carrying(count));
+                self.note(&line, json!({ "carrier": member.name, "connections": count }))?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn members(&self) -> Result<Vec<v1::Member>, CliError> {
+        Ok(self.client.state().await?.health.unwrap_or_default().members)
     }
 
     async fn restore(&mut self) -> Result<(), CliError> {
         let (spec, upstreams) = (self.spec, state(&self.client).await?.upstreams);
+        let members = self.members().await?;
+        for ip in &spec.floating_ips {
+            let is_silent = |member: &&v1::Member| {
+                member.heard != Some(true)
+                    && ip.node.as_ref().is_some_and(|node| node.as_str() == member.name)
+            };
+            let closure = self.address(ip).await?.closure.filter(|closure| !closure.manual);
+            let silent = members.iter().find(is_silent).map(|member| format!("{} is not heard", member.name));
+            if let Some(why) = silent.or(closure.map(|closure| closure.why)) {
+                return Err(CliError::Refused(format!(
+                    "{} cannot serve: {why}; nothing was changed. Repair that first",
+                    ip.name
+                )));
+            }
+        }
         let draining: Vec<_> = upstreams.iter().filter(|upstream| upstream.drain.is_some()).collect();
         if set_drains(&self.client, &draining, None).await?.is_some() {
             let names: Vec<_> = draining.iter().map(|upstream| upstream.name.as_str()).collect();
@@ -111,20 +149,29 @@ impl Steps<'_> {
         Ok(())
     }
 
-    async fn empty_upstreams(&mut self, to: &SiteName) -> Result<(), CliError> {
-        let upstreams = state(&self.client).await?.upstreams;
-        let (staying, leaving): (Vec<_>, Vec<_>) = upstreams.iter().partition(|it| it.site == to.as_str());
-        if leaving.is_empty() {
-            return Ok(());
-        }
-        if staying.iter().all(|upstream| upstream.verdict() != v1::Verdict::Healthy) {
+    /// Returns the upstreams of the other sites, if this one can take their clients.
+    async fn leaving_upstreams(&self, to: &SiteName) -> Result<Vec<v1::UpstreamState>, CliError> {
+        let upstreams = state(&self.client).await?.upstreams.into_iter().filter(|it| !it.tcp);
+        let (staying, leaving): (Vec<_>, Vec<_>) = upstreams.partition(|it| it.site == to.as_str());
+        if !leaving.is_empty() && staying.iter().all(|upstream| upstream.verdict() != v1::Verdict::Healthy) {
             return Err(CliError::Refused(format!(
                 "{to} has no healthy upstream that takes new clients; nothing was changed. See `twinsite upstream list`"
             )));
         }
+        Ok(leaving)
+    }
+
+    async fn empty_upstreams(
+        &mut self,
+        to: &SiteName,
+        leaving: &[v1::UpstreamState],
+    ) -> Result<(), CliError> {
+        if leaving.is_empty() {
+            return Ok(());
+        }
         let within = self.arguments.within;
         if !self.spec.routes.iter().any(RouteSpec::has_rooms) {
-            set_drains(&self.client, &leaving, Some(within.0)).await?;
+            set_drains(&self.client, &leaving.iter().collect::<Vec<_>>(), Some(within.0)).await?;
             let names: Vec<_> = leaving.iter().map(|upstream| upstream.name.as_str()).collect();
             return self
                 .note(&format!("{} get no new clients", names.join(", ")), json!({ "drained": names }));

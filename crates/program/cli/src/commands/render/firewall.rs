@@ -126,6 +126,8 @@ fn open_at_node(known: &RenderInput, node: &NodeSpec) -> Result<Vec<String>, Cli
 fn of_upstream(upstream: &UpstreamSpec) -> Vec<RestrictedPort> {
     let port = upstream.address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
     let why = "An upstream trusts the client details in forwarded headers from any sender.";
+    // A TCP server has clients of its own, such as its replicas. Only a PROXY header must be protected.
+    let port = port.filter(|_| !upstream.is_tcp() || upstream.proxy_protocol.is_some());
     port.map(|port| RestrictedPort { port, why, monitors_too: false }).into_iter().collect()
 }
 
@@ -134,6 +136,8 @@ fn open_at_upstream(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Vec<
     let media =
         ports.map(|ports| format!("input:   meta l4proto {{ tcp, udp }} th dport {} accept", ports.all()));
     let port = upstream.address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
-    let http = port.map(|port| format!("input:   tcp dport {port} accept"));
-    Ok(http.into_iter().chain(media).collect())
+    let probed =
+        known.spec.health.probe_with(&upstream.probe_overrides()).port.filter(|probed| Some(*probed) != port);
+    let open = port.into_iter().chain(probed).map(|port| format!("input:   tcp dport {port} accept"));
+    Ok(open.chain(media).collect())
 }

@@ -72,13 +72,14 @@ pub fn relayed_addresses(loaded: &HostConfig) -> impl Iterator<Item = IpAddr> {
     ips.filter(|ip| can_keep(ip) && may_hold(loaded, ip)).map(|ip| ip.address)
 }
 
-/// Returns the addresses that `switchover --close` has moved to another node.
+/// Returns the addresses that `switchover --close` has moved to another node, and the closed entrances.
 pub(in crate::tasks) fn closed_addresses(state: &State, me: NodeId) -> Vec<FloatingIpName> {
     let closed = state.floating_ips.iter().filter(|(ip, entry)| {
         let owner = entry.owner.as_ref().filter(|owner| owner.node != me && entry.operation.is_none());
         owner
             .and_then(|owner| state.move_to(ip, owner))
             .is_some_and(|made| made.reason == Reason::OperatorClose)
+            || state.closure(ip).is_some()
     });
     closed.map(|(ip, _)| ip.clone()).collect()
 }

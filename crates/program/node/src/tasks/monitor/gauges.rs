@@ -73,12 +73,13 @@ pub(super) fn write(page: &mut MetricsPage, shared: &NodeShared, headline: Optio
     }
     page.begin("twinsite_upstream_verdict", "gauge");
     for upstream in state.spec.iter().flat_map(|spec| &spec.upstreams) {
-        let agreed = state.verdict(&upstream.name);
+        // A replica has none of these verdicts, so that it raises no alert.
+        let agreed = Some(state.verdict(&upstream.name)).filter(|_| !state.is_not_primary(&upstream.name));
         for verdict in [Verdict::Healthy, Verdict::Unhealthy, Verdict::Draining, Verdict::Unknown] {
             let word = verdict.as_str();
             let labels: [(_, &dyn Display); 3] =
                 [("upstream", &upstream.name), ("site", &upstream.site), ("verdict", &word)];
-            page.line("twinsite_upstream_verdict", &labels, u64::from(agreed == verdict));
+            page.line("twinsite_upstream_verdict", &labels, u64::from(agreed == Some(verdict)));
         }
     }
     page.begin("twinsite_upstream_probe_healthy", "gauge");

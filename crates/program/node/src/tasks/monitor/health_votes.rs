@@ -39,7 +39,7 @@ impl VoteSource {
             |spec: &&Arc<ClusterSpec>| self.spec.as_ref().is_none_or(|known| !Arc::ptr_eq(known, spec));
         if let Some(spec) = state.spec.as_ref().filter(is_new) {
             let site = spec.node(self.me).map(|node| &node.site);
-            let local = spec.upstreams.iter().filter(|upstream| Some(&upstream.site) == site);
+            let local = spec.http_upstreams().filter(|upstream| Some(&upstream.site) == site);
             self.local = local.map(|upstream| upstream.name.clone()).collect();
             self.local_gone = self.local.iter().filter(|name| is_gone(name)).cloned().collect();
             self.spec = Some(Arc::clone(spec));

@@ -33,6 +33,8 @@ pub(in crate::tasks) struct ObservationSources {
     pub obstacles: watch::Receiver<Arc<PreflightFailures>>,
     /// The permit issuer for this host's Redis endpoint, if it has one.
     pub permits: Option<PermitIssuer>,
+    /// Whether `node.toml` has a `[program]`.
+    pub has_program: bool,
 }
 
 impl HostObservations for ObservationSources {
@@ -56,7 +58,7 @@ impl HostObservations for ObservationSources {
             format_max: Format::NEWEST,
             has_votes: !self.upstreams.is_empty(),
             is_site_reachable: self.upstreams.is_site_reachable(),
-            proxy: self.shared.relay.as_ref().map(proxy_facts),
+            proxy: self.shared.relay.as_ref().map(|host| proxy_facts(host, self.has_program)),
             obstacles: Arc::clone(&self.obstacles.borrow()),
             announced,
             redis: self.shared.redis.view(self.permits.as_ref()),
@@ -92,7 +94,7 @@ impl HostObservations for ObservationSources {
     }
 }
 
-fn proxy_facts(host: &HostRelay) -> ProxyFacts {
+fn proxy_facts(host: &HostRelay, has_program: bool) -> ProxyFacts {
     ProxyFacts {
         rooms: host.proxy.live_rooms().iter().map(|(room, _)| *room).collect(),
         tunnels: host.proxy.load().tunnels,
@@ -100,6 +102,7 @@ fn proxy_facts(host: &HostRelay) -> ProxyFacts {
         stranded_tunnels: u32::try_from(host.stranded_tunnels(|_| true).len()).unwrap_or(u32::MAX),
         carried: host.carried(),
         relays: host.is_enabled(),
+        has_program,
         is_full: host.proxy.is_nearly_full(),
     }
 }

@@ -194,7 +194,7 @@ fn close_calls_without_media(host: &HostRelay, state: &State, me: NodeId) {
             continue;
         }
         for upstream in
-            spec.upstreams.iter().filter(|it| state.expected_announcement(&it.site) == Some(ip.address))
+            spec.http_upstreams().filter(|it| state.expected_announcement(&it.site) == Some(ip.address))
         {
             host.proxy.rooms_at(&upstream.name).into_iter().for_each(RoomTunnels::end);
         }

@@ -65,7 +65,7 @@ impl AnnouncementHandle {
     pub(crate) fn configure(&self, spec: &ClusterSpec) {
         self.names.configure(spec);
         self.endpoint.set_forwarded(spec.media.forward);
-        let mine = spec.upstreams.iter().filter(|upstream| self.instances.contains(&upstream.name));
+        let mine = spec.http_upstreams().filter(|upstream| self.instances.contains(&upstream.name));
         self.read_back
             .configure(mine.map(|upstream| (upstream.name.clone(), ConnectTarget::of(upstream))).collect());
     }

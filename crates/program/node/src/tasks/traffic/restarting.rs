@@ -1,14 +1,11 @@
 //! Restarts instances that read their announced address only at start-up: one per site at a time, empty ones first.
 
 use crate::tasks::Raft;
+use crate::tasks::command::{self, CommandError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
-use std::pin::pin;
-use std::process::Stdio;
 use std::time::Duration;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
-use tokio::process::Command;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -35,8 +32,6 @@ const AFTER_FAILURE: Duration = Duration::from_mins(1);
 
 /// Maximum size of the file with an instance's start address, in bytes.
 const STARTED_BYTES_MAX: usize = 4_096;
-/// Maximum size of the line of standard error that a failure quotes, in bytes.
-const STDERR_BYTES_MAX: u64 = 200;
 /// Timeout of one attempt to connect to a restarted instance.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -61,12 +56,8 @@ pub(crate) struct InstanceRestarter {
 /// Why an instance was not restarted.
 #[derive(Debug, thiserror::Error)]
 enum InstanceRestartError {
-    #[error("`{program}`: {source}")]
-    Start { program: String, source: io::Error },
-    #[error("`{program}` ended with {status}: {stderr}")]
-    Failed { program: String, status: std::process::ExitStatus, stderr: String },
-    #[error("`{program}` took longer than a minute")]
-    Late { program: String },
+    #[error(transparent)]
+    Command(#[from] CommandError),
     #[error("the instance did not accept connections within a minute after its restart")]
     Silent,
     #[error("{}: {source}", path.display())]
@@ -165,7 +156,7 @@ impl InstanceRestarter {
         let now = TokioRuntime::wall_now().max(state.wall);
         let connections = self.sessions.connections();
         let is_ours = |upstream: &UpstreamName| self.instances.iter().any(|ours| ours.upstream == *upstream);
-        let instances = spec.upstreams.iter().filter(|upstream| upstream.site == *site).map(|upstream| {
+        let instances = spec.http_upstreams().filter(|upstream| upstream.site == *site).map(|upstream| {
             let name = &upstream.name;
             let announced = state.announced.get(name).map(|record| record.address);
             let is_wrong = if is_ours(name) {
@@ -224,43 +215,11 @@ impl RestartableInstance {
         address: &str,
         listens: impl Future<Output = bool>,
     ) -> Result<(), InstanceRestartError> {
-        run_command(&self.command).await?;
+        command::run(&self.command, &[], RESTART_TIMEOUT).await?;
         // A slow instance has the new address too. Another restart would only delay it.
         self.record_start_address(address).await?;
         if listens.await { Ok(()) } else { Err(InstanceRestartError::Silent) }
     }
-}
-
-async fn run_command(CommandLine { program, arguments }: &CommandLine) -> Result<(), InstanceRestartError> {
-    let mut command = Command::new(program);
-    command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-    let failed = |source| InstanceRestartError::Start { program: program.clone(), source };
-    let mut child = command.kill_on_drop(true).spawn().map_err(failed)?;
-    let (pipe, mut first_line) = (child.stderr.take(), Vec::new());
-    let status = {
-        // The command would block on a full pipe, so all its output is read.
-        let reading = async {
-            let Some(mut pipe) = pipe.map(BufReader::new) else { return };
-            drop((&mut pipe).take(STDERR_BYTES_MAX).read_until(b'\n', &mut first_line).await);
-            drop(tokio::io::copy_buf(&mut pipe, &mut tokio::io::sink()).await);
-        };
-        let (mut reading, mut waiting) = (pin!(reading), pin!(timeout(RESTART_TIMEOUT, child.wait())));
-        tokio::select! {
-            () = &mut reading => waiting.await,
-            status = &mut waiting => {
-                // A child of the command may keep the pipe open.
-                drop(timeout(LOOK_EVERY, reading).await);
-                status
-            }
-        }
-    };
-    let status =
-        status.map_err(|_| InstanceRestartError::Late { program: program.clone() })?.map_err(failed)?;
-    if status.success() {
-        return Ok(());
-    }
-    let stderr = String::from_utf8_lossy(&first_line).trim_end().to_owned();
-    Err(InstanceRestartError::Failed { program: program.clone(), status, stderr })
 }
 
 #[cfg(test)]

@@ -49,8 +49,12 @@ impl OutcomeMonitor {
         sample.retain(|(key, _)| !nodes.contains(&key.client));
         drop(nodes);
         let routes: BTreeMap<_, _> = table.routes.iter().map(|route| (route.id, route)).collect();
+        let tcp_route = |id| table.tcp_routes.iter().find(|route| route.id == id);
         let mut judge = self.judge.lock();
         judge.retain(|scope| match scope {
+            OutcomeScope::Requests { route, upstream: Some(id) } if let Some(route) = tcp_route(route) => {
+                table.selected(&route.selection, id).is_some()
+            }
             OutcomeScope::Requests { route, upstream } => routes
                 .get(&route)
                 .is_some_and(|route| upstream.is_none_or(|id| table.of_route_by_id(route, id).is_some())),
@@ -66,6 +70,12 @@ fn describe(fault: FailingScope, table: &RoutingTable, routes: &BTreeMap<u64, &R
             "TLS handshakes with clients stall; check the public link for packet loss and its MTU".to_owned(),
         );
     };
+    if let Some(route) = table.tcp_routes.iter().find(|known| known.id == route) {
+        let (name, upstream) = (&route.spec.name, &table.selected(&route.selection, upstream?)?.name);
+        return Some(format!(
+            "connections of route {name} do not reach upstream {upstream}; check its `address` and its firewall"
+        ));
+    }
     let route = routes.get(&route)?;
     let name = &route.name;
     let Some(upstream) = upstream else {

@@ -1,7 +1,7 @@
 //! Derives a routing table from the replicated state: completely for a new specification, and otherwise from the differences.
 
 use super::tiers::UpstreamSet;
-use super::{Route, RoutingTable, Upstream};
+use super::{Route, RoutingTable, Selection, TcpRoute, Upstream};
 use crate::accept::tls::{CertificateSources, Challenges};
 use crate::exchange::http1::IDLE_MAX;
 use crate::observe::request_stats::StatsRegistry;
@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use twinsite_connector::ConnectTarget;
-use twinsite_model::spec::{RouteSpec, UpstreamSpec};
+use twinsite_model::spec::{RouteSpec, TcpRouteSpec, UpstreamSpec};
 use twinsite_model::state::shared_map::changed_keys;
-use twinsite_model::{ClusterSpec, State, Verdict, rendezvous};
+use twinsite_model::{ClusterSpec, RouteName, State, UpstreamName, Verdict, rendezvous};
 
 /// The statistics of routes and upstreams. They outlive tables.
 #[derive(Debug, Default)]
@@ -105,6 +105,7 @@ impl RoutingTable {
                     .filter(|known| known.0 == max)
                     .unwrap_or_else(|| (max, Arc::new(Semaphore::new(max as usize))))
             }),
+            may_be_replica: of.is_tcp() && spec.may_be_replica(&of.name),
             sets: Vec::new(),
             load: self.upstream(&of.name).map(|known| Arc::clone(&known.load)).unwrap_or_default(),
             tally: stats.upstreams.of(of.name.as_str(), stats.cores),
@@ -113,12 +114,12 @@ impl RoutingTable {
         let index: BTreeMap<_, _> = upstreams.iter().map(|it| (it.name.clone(), it.index)).collect();
         let verdicts: Vec<_> = upstreams.iter().map(|upstream| state.verdict(&upstream.name)).collect();
         let (mut sets, mut set_numbers) = (Vec::new(), BTreeMap::new());
-        let route = |of: &RouteSpec| {
-            let set = *set_numbers.entry(of.upstreams.clone()).or_insert_with(|| {
-                let members: Vec<usize> = if of.upstreams.is_empty() {
-                    (0..upstreams.len()).collect()
+        let mut selection = |names: &Vec<UpstreamName>, balance| {
+            let set = *set_numbers.entry(names.clone()).or_insert_with(|| {
+                let members: Vec<usize> = if names.is_empty() {
+                    spec.http_upstreams().map(|upstream| index[&upstream.name]).collect()
                 } else {
-                    of.upstreams.iter().filter_map(|name| index.get(name).copied()).collect()
+                    names.iter().filter_map(|name| index.get(name).copied()).collect()
                 };
                 for member in &members {
                     upstreams[*member].sets.push(sets.len());
@@ -126,10 +127,17 @@ impl RoutingTable {
                 sets.push(Arc::new(UpstreamSet::new(&members, &upstreams, &verdicts)));
                 sets.len() - 1
             });
-            Route::new(of, set, sets[set].is_uneven, stats.routes.of(of.name.as_str(), stats.cores))
+            Selection { set, balance, is_uneven: sets[set].is_uneven, is_primary_only: false }
         };
+        let tally = |name: &RouteName| stats.routes.of(name.as_str(), stats.cores);
+        let route = |of: &RouteSpec| Route::new(of, selection(&of.upstreams, of.balance), tally(&of.name));
         let routes: Arc<[Route]> = spec.routes.iter().map(route).collect();
-        let route_names: BTreeSet<_> = routes.iter().map(|route| route.name.as_str()).collect();
+        let tcp_route =
+            |of: &TcpRouteSpec| TcpRoute::new(of, selection(&of.upstreams, of.balance), tally(&of.name));
+        let tcp_routes = spec.tcp_routes.iter().map(tcp_route).collect();
+        let route_names =
+            spec.tcp_routes.iter().map(|route| &route.name).chain(routes.iter().map(|route| &route.name));
+        let route_names: BTreeSet<_> = route_names.map(RouteName::as_str).collect();
         stats.routes.keep(|name| route_names.contains(name));
         let upstream_names: BTreeSet<_> = upstreams.iter().map(|upstream| upstream.name.as_str()).collect();
         stats.upstreams.keep(|name| upstream_names.contains(name));
@@ -141,6 +149,7 @@ impl RoutingTable {
             index: Arc::new(index),
             upstreams: upstreams.into(),
             routes,
+            tcp_routes,
             sets,
             limits: spec.proxy.clone(),
             health: spec.health.clone(),
@@ -157,8 +166,8 @@ impl RoutingTable {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use twinsite_model::WallTime;
     use twinsite_model::state::{Drain, VerdictRecord};
-    use twinsite_model::{UpstreamName, WallTime};
 
     fn name(number: usize) -> UpstreamName {
         UpstreamName::new(format!("m{number}")).unwrap()
@@ -225,7 +234,7 @@ mod tests {
                 let (update, new) = (table.updated(&state, &TableStats::default()), build(&state));
                 prop_assert_eq!(&update.table.unhealthy, &new.unhealthy);
                 for route in new.routes.iter() {
-                    prop_assert!(update.table.tiers(route, None).eq(new.tiers(route, None)));
+                    prop_assert!(update.table.tiers(&route.selection, None).eq(new.tiers(&route.selection, None)));
                     for upstream in new.upstreams.iter().filter(|it| new.of_route(route, &it.name).is_some()) {
                         let is_same = table.keeps_rooms(route, upstream) == new.keeps_rooms(route, upstream);
                         prop_assert!(is_same || update.affected.contains(&upstream.index));

@@ -122,7 +122,10 @@ pub(super) fn subject(alarm: &Alarm) -> String {
             format!("{ip} outside")
         }
         Alarm::NodeDegraded { node, kind, .. } => format!("{node} {kind:?}"),
-        Alarm::RequestsFail { node, .. } | Alarm::RedisImpaired { node, .. } => node.to_string(),
+        Alarm::RequestsFail { node, .. }
+        | Alarm::ProgramFails { node, .. }
+        | Alarm::RedisImpaired { node, .. } => node.to_string(),
+        Alarm::TcpRouteDown { route } => route.to_string(),
         Alarm::NodeUnable { ip, node, .. } => format!("{ip} {node}"),
         Alarm::CertificateNotRenewed { hosts, .. } => hosts.to_string(),
         other => describe_alarm(other, &|node| node.to_string()).0,

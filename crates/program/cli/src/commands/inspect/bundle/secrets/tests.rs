@@ -41,6 +41,7 @@ RewriteSpec: regex root strip_prefix strip_suffix try_files
 RouteSpec: hash_key hosts path room_path room_query strip_prefix upgrades
 SessionsSpec: url
 SiteSpec: announced_ip announced_name
+TcpRouteSpec: alpn server_names
 UpstreamSpec: address
 UpstreamTlsSpec: authorities name
 AnnounceConfig: listen

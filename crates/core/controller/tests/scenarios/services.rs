@@ -1,0 +1,98 @@
+//! Replicas behind a TCP route move no address. A failing local program does, within the back-off.
+
+use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip};
+use std::time::Duration;
+use twinsite_controller::{Alarm, Headline};
+use twinsite_model::spec::{TcpRouteSpec, UpstreamProtocol, UpstreamSpec};
+use twinsite_model::{BootTime, ClusterSpec, NodeId};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn cluster(edit: impl FnOnce(&mut ClusterSpec)) -> Cluster {
+    let mut cluster = Cluster::new(edit);
+    cluster.network.far_observer = Some(WITNESS);
+    cluster.run_until("a good headline", |cluster| headline(cluster) == Headline::Ready);
+    cluster
+}
+
+fn headline(cluster: &Cluster) -> Headline {
+    cluster.core.leader.summary(BootTime(cluster.now), cluster.wall(), &cluster.core.state).unwrap().headline
+}
+
+fn owner(cluster: &Cluster) -> NodeId {
+    cluster.core.state.owner(&ip()).unwrap().node
+}
+
+fn add_database(spec: &mut ClusterSpec) {
+    for site in ["gra", "sbg"] {
+        let upstream = UpstreamSpec::new(
+            format!("db-{site}").parse().unwrap(),
+            site.parse().unwrap(),
+            format!("{site}:5432"),
+        );
+        spec.upstreams.push(UpstreamSpec { protocol: UpstreamProtocol::Tcp, ..upstream });
+    }
+    spec.floating_ips[0].ports.push(5432);
+    spec.tcp_routes.push(TcpRouteSpec {
+        name: "db".parse().unwrap(),
+        port: 5432,
+        server_names: Vec::new(),
+        alpn: Vec::new(),
+        tls: None,
+        upstreams: vec!["db-gra".parse().unwrap(), "db-sbg".parse().unwrap()],
+        balance: spec.routes[0].balance,
+        primary_only: true,
+        connect_timeout: spec.routes[0].connect_timeout,
+        idle_timeout: spec.routes[0].tunnel_idle_timeout,
+    });
+}
+
+#[test]
+fn a_replica_is_normal_and_a_missing_primary_is_critical() {
+    let mut cluster = cluster(add_database);
+    let moves = cluster.core.state.moves;
+    cluster.network.replicas.push("db-gra".parse().unwrap());
+    cluster.run(20 * SECOND);
+    assert!(cluster.core.state.is_not_primary(&"db-gra".parse().unwrap()));
+    assert_eq!(headline(&cluster), Headline::Ready);
+    cluster.network.replicas.push("db-sbg".parse().unwrap());
+    cluster.run(20 * SECOND);
+    assert_eq!(headline(&cluster), Headline::Alarm(Alarm::TcpRouteDown { route: "db".parse().unwrap() }));
+    assert_eq!(cluster.core.state.moves, moves);
+}
+
+#[test]
+fn a_healthy_database_does_not_keep_the_address_at_a_site_without_instances() {
+    let mut cluster = cluster(add_database);
+    let spec = cluster.core.state.spec.clone().unwrap();
+    let at_gra = spec.http_upstreams().filter(|upstream| upstream.site.as_str() == "gra");
+    cluster.network.replicas.extend(at_gra.map(|upstream| upstream.name.clone()));
+    cluster.run(40 * SECOND);
+    assert!([SBG_1, SBG_2].contains(&owner(&cluster)));
+}
+
+#[test]
+fn a_program_that_fails_on_every_host_moves_nothing() {
+    let mut cluster = cluster(|_| {});
+    let (moves, node) = (cluster.core.state.moves, owner(&cluster));
+    cluster.network.failing_programs.extend([GRA_1, GRA_2, SBG_1, SBG_2]);
+    cluster.run(120 * SECOND);
+    assert_eq!(cluster.core.state.moves, moves);
+    assert!(
+        matches!(headline(&cluster), Headline::Alarm(Alarm::ProgramFails { node: named, .. }) if named == node)
+    );
+}
+
+#[test]
+fn a_program_that_fails_at_each_owner_moves_the_address_only_as_the_back_off_allows() {
+    let mut cluster = cluster(|spec| spec.policy.failovers_max = 1_000);
+    let (mut last, mut moves) = (owner(&cluster), 0);
+    for _ in 0..240 {
+        cluster.network.failing_programs = [last].into();
+        cluster.run(SECOND);
+        let now = cluster.core.state.owner(&ip()).map_or(last, |owner| owner.node);
+        moves += u32::from(std::mem::replace(&mut last, now) != now);
+    }
+    // Each of four nodes gets the address back after one minute, and then only after four.
+    assert!((4..=7).contains(&moves), "{moves}");
+}

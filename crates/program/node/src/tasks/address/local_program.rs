@@ -1,0 +1,188 @@
+//! Runs the commands of `[program]`, for another program that uses the floating IPs. See `docs/tcp.md`.
+
+use crate::tasks::command::{self, CommandError};
+use crate::tasks::shared::NodeShared;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use twinsite_cluster_tasks::record_success;
+use twinsite_controller::FaultKind;
+use twinsite_model::{FloatingIpName, Token};
+use twinsite_node_config::config::{CommandLine, ProgramConfig};
+
+/// Pause between two checks, and before `on_change` is repeated.
+const PAUSE: Duration = Duration::from_secs(1);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval at which the wanted roles are compared with the delivered ones.
+const COMPARE_INTERVAL: Duration = Duration::from_millis(50);
+/// Time within which a restarted owner has its address again.
+const START: Duration = Duration::from_secs(10);
+/// Number of failures in a row that make a fault.
+const FAILURES_MAX: u32 = 3;
+
+/// What `on_change` learns about one address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Role {
+    is_owner: bool,
+    /// The newest token that this node knows.
+    token: Option<Token>,
+}
+
+type Roles = BTreeMap<(FloatingIpName, IpAddr), Role>;
+
+/// The failures of one command in a row.
+#[derive(Default)]
+struct Streak {
+    failures: u32,
+    /// It keeps the first text, so that an alarm is sent once.
+    fault: Option<String>,
+}
+
+impl Streak {
+    fn record(&mut self, key: &str, result: Result<(), CommandError>) {
+        let Err(error) = result else { return *self = Self::default() };
+        if self.failures == 0 {
+            tracing::warn!(key, %error, "a command of [program] failed");
+        }
+        self.failures = self.failures.saturating_add(1);
+        if self.failures >= FAILURES_MAX || matches!(error, CommandError::Late { .. }) {
+            self.fault.get_or_insert_with(|| format!("program.{key} fails: {error}"));
+        }
+    }
+}
+
+/// Runs both commands, and keeps the fault `Program` up to date. Never returns.
+pub(crate) async fn run(shared: Arc<NodeShared>, config: ProgramConfig) {
+    let (checks, changes) = (Mutex::<Streak>::default(), Mutex::<Streak>::default());
+    let checking = async {
+        let Some(check) = &config.check else { return };
+        loop {
+            let result = command::run(check, &[], CHECK_TIMEOUT).await;
+            checks.lock().record("check", result);
+            sleep(PAUSE).await;
+        }
+    };
+    let notifying = async {
+        let Some(on_change) = &config.on_change else { return };
+        let began = Instant::now();
+        // In a reload, the successor tells the result.
+        let is_reloading = || shared.node.is_reloading.load(Ordering::Relaxed);
+        deliver(on_change, || (!is_reloading()).then(|| roles(&shared, began.elapsed() < START)), &changes)
+            .await;
+    };
+    let reporting = async {
+        loop {
+            record_success();
+            let fault = checks.lock().fault.clone().or_else(|| changes.lock().fault.clone());
+            shared.node.faults.set(FaultKind::Program, fault);
+            sleep(PAUSE / 5).await;
+        }
+    };
+    tokio::join!(checking, notifying, reporting);
+}
+
+/// Tells the program that this node stops. Its task has ended by then.
+pub(crate) async fn stand_by(shared: &NodeShared, config: &ProgramConfig) {
+    let Some(on_change) = &config.on_change else { return };
+    for (address, role) in roles(shared, false) {
+        let result = call(on_change, &address, Role { is_owner: false, ..role }, CHECK_TIMEOUT).await;
+        Streak::default().record("on_change", result);
+    }
+}
+
+/// While the node `is_starting`, it omits the addresses that it is about to take again. A reload thus stops no server.
+fn roles(shared: &NodeShared, is_starting: bool) -> Roles {
+    let (node, state) = (&shared.node, shared.node.raft.state());
+    let Some(spec) = &state.spec else { return Roles::new() };
+    let ips = spec.floating_ips.iter().filter(|ip| spec.is_candidate(ip, node.me));
+    let roles = ips.filter_map(|ip| {
+        let owner = state.owner(&ip.name);
+        let is_named = owner.is_some_and(|owner| owner.node == node.me);
+        // A node that is cut off still believes in its token, but its lease has ended.
+        let is_owner = is_named && node.ip_driver.of(&ip.name).is_some_and(|driver| driver.answers());
+        let role = Role { is_owner, token: owner.map(|owner| owner.token) };
+        (is_owner || !is_named || !is_starting).then(|| ((ip.name.clone(), ip.address), role))
+    });
+    roles.collect()
+}
+
+async fn call(
+    on_change: &CommandLine,
+    (name, address): &(FloatingIpName, IpAddr),
+    role: Role,
+    limit: Duration,
+) -> Result<(), CommandError> {
+    let variables = [
+        ("TWINSITE_FLOATING_IP", name.to_string()),
+        ("TWINSITE_ADDRESS", address.to_string()),
+        ("TWINSITE_ROLE", if role.is_owner { "owner" } else { "standby" }.to_owned()),
+        ("TWINSITE_TOKEN", role.token.map(|token| token.to_string()).unwrap_or_default()),
+    ];
+    command::run(on_change, &variables, limit).await
+}
+
+/// Calls the command, one call at a time, until it has succeeded for the present role at each address.
+/// Returns when no roles are wanted any more.
+async fn deliver(on_change: &CommandLine, wanted: impl Fn() -> Option<Roles>, streak: &Mutex<Streak>) {
+    // The last call for each address, and the time of its failure.
+    let mut calls: BTreeMap<(FloatingIpName, IpAddr), (Role, Option<Instant>)> = BTreeMap::new();
+    while let Some(mut roles) = wanted() {
+        for (address, (role, _)) in &calls {
+            // This node may no longer own that address.
+            roles.entry(address.clone()).or_insert(Role { is_owner: false, ..*role });
+        }
+        let due = roles.into_iter().filter_map(|(address, role)| match calls.get(&address) {
+            Some((known, failed_at)) if *known == role => {
+                failed_at.filter(|at| at.elapsed() >= PAUSE).map(|at| (Some(at), address, role))
+            }
+            _ => Some((None, address, role)),
+        });
+        let Some((_, address, role)) = due.min_by_key(|(failed_at, ..)| *failed_at) else {
+            sleep(COMPARE_INTERVAL).await;
+            continue;
+        };
+        let result = call(on_change, &address, role, CHANGE_TIMEOUT).await;
+        calls.insert(address, (role, result.is_err().then(Instant::now)));
+        if result.is_err() || calls.values().all(|(_, failed_at)| failed_at.is_none()) {
+            streak.lock().record("on_change", result);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use twinsite_test_support::until;
+
+    #[tokio::test]
+    async fn a_change_is_repeated_until_it_succeeds_and_a_newer_one_replaces_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let script = format!(
+            "sh -c 'cd {}; echo $TWINSITE_ROLE $TWINSITE_TOKEN >> calls; test -e works'",
+            folder.path().display()
+        );
+        let on_change = CommandLine::try_from(script).unwrap();
+        let calls = || std::fs::read_to_string(folder.path().join("calls")).unwrap_or_default();
+        let role = Role { is_owner: true, token: Some(Token::new(1, 7)) };
+        let wanted = Mutex::new(Roles::from([(("public".parse().unwrap(), [192, 0, 2, 1].into()), role)]));
+        let streak = Mutex::<Streak>::default();
+        let steps = async {
+            until("the fault", || streak.lock().fault.is_some()).await;
+            assert!(calls().starts_with(&"owner 1.7\n".repeat(3)), "{}", calls());
+            wanted.lock().clear();
+            until("the newer role", || calls().ends_with("standby 1.7\n")).await;
+            std::fs::write(folder.path().join("works"), "").unwrap();
+            until("the end of the fault", || streak.lock().fault.is_none()).await;
+        };
+        tokio::select! {
+            () = deliver(&on_change, || Some(wanted.lock().clone()), &streak) => {}
+            () = steps => {}
+        }
+        assert!(!calls().contains("standby 1.7\nowner"), "{}", calls());
+    }
+}

@@ -1,0 +1,79 @@
+//! Reads the `ClientHello` on a port that TCP routes share with HTTPS. It stays in the input.
+
+use super::admission::LogThrottle;
+use super::client_io::ClientIo;
+use rustls::server::Acceptor;
+use std::net::SocketAddr;
+use std::sync::LazyLock;
+use tokio::time::{Instant, timeout_at};
+
+/// The first byte of a TLS handshake record.
+const HANDSHAKE: u8 = 22;
+/// A `ClientHello` with post-quantum keys has about 2 KiB.
+const BYTES_MAX: usize = 32 * 1024;
+
+/// The server name and the protocols that a client requests.
+#[derive(Debug, Default)]
+pub(crate) struct Hello {
+    pub(crate) server_name: Option<String>,
+    pub(crate) protocols: Vec<Vec<u8>>,
+}
+
+/// Why there is no `ClientHello`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum HelloError {
+    #[error("the client has left")]
+    Left,
+    #[error("the client does not begin with TLS; give its protocol a port that is not in `tls_ports`")]
+    NoTls,
+    #[error("the ClientHello is larger than 32 KiB")]
+    TooLarge,
+    #[error(
+        "no whole ClientHello within `proxy.head_timeout`; a server that speaks first needs a port that is not in `tls_ports`"
+    )]
+    Late,
+}
+
+pub(crate) async fn read(
+    io: &mut ClientIo,
+    client: SocketAddr,
+    deadline: Instant,
+) -> Result<Hello, HelloError> {
+    static LOGS: LazyLock<[LogThrottle; 4]> = LazyLock::new(|| [(); 4].map(|()| LogThrottle::new()));
+    let result = timeout_at(deadline, parse(io)).await.unwrap_or(Err(HelloError::Late));
+    // Probes and port scans leave without sending data.
+    if let Err(error) = result
+        && error != HelloError::Left
+    {
+        super::handshake::count_failure("client_hello");
+        if LOGS[error as usize].should_log() {
+            tracing::info!(%client, %error, "connection to a TLS port closed");
+        }
+    }
+    result
+}
+
+async fn parse(io: &mut ClientIo) -> Result<Hello, HelloError> {
+    let (mut acceptor, mut total) = (Acceptor::default(), 0);
+    loop {
+        let mut bytes =
+            io.read_ahead().await.ok().filter(|bytes| !bytes.is_empty()).ok_or(HelloError::Left)?;
+        if total == 0 && bytes[0] != HANDSHAKE {
+            return Err(HelloError::NoTls);
+        }
+        while !bytes.is_empty() {
+            total += acceptor.read_tls(&mut bytes).map_err(|_| HelloError::TooLarge)?;
+            match acceptor.accept() {
+                Ok(None) if total > BYTES_MAX => return Err(HelloError::TooLarge),
+                Ok(None) => {}
+                Ok(Some(accepted)) => {
+                    let hello = accepted.client_hello();
+                    let protocols = hello.alpn().into_iter().flatten().map(<[u8]>::to_vec).collect();
+                    return Ok(Hello { server_name: hello.server_name().map(str::to_owned), protocols });
+                }
+                // An upstream may understand it. Otherwise the handshake fails with the right alert.
+                Err(_) => return Ok(Hello::default()),
+            }
+        }
+    }
+}

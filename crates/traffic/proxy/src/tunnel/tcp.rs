@@ -1,0 +1,165 @@
+//! The connections of TCP routes: connects an upstream, and starts the tunnel.
+
+use super::copy::Relay;
+use super::{EndReason, Tunnel};
+use crate::accept::client_stream::{ClientStream, reset};
+use crate::accept::group::is_closed;
+use crate::balance::choose;
+use crate::exchange::streams::{reset_on_close, watch_upstream};
+use crate::observe::access_log::Record;
+use crate::observe::outcomes::{Outcome, OutcomeKey, OutcomeScope};
+use crate::observe::request_stats::{RequestSample, RequestStats};
+use crate::route::table::{RoutingTable, TcpRoute, Upstream};
+use crate::runtime::context::{Context, Core};
+use bytes::Bytes;
+use http::StatusCode;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use tokio::time::{Instant, timeout};
+use twinsite_connector::{ClientEndpoints, ConnectError, HttpVersion, Purpose, Stream};
+use twinsite_model::{RouteName, UpstreamName};
+
+/// Number of upstreams that one client tries.
+const ATTEMPTS_MAX: usize = 3;
+
+/// Why a client gets no upstream.
+#[derive(Debug, thiserror::Error)]
+enum TcpError {
+    #[error("no upstream is healthy")]
+    NoUpstream,
+    #[error("the node is full")]
+    NodeFull,
+    #[error("the upstream stays at its connections_max")]
+    UpstreamFull,
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+}
+
+/// The statistics and the log line of one connection.
+struct Accounting {
+    core: Rc<Core>,
+    route: Arc<RequestStats>,
+    began: Instant,
+    record: Option<Box<Record>>,
+}
+
+/// Passes a connection to an upstream of a route. Returns when its tunnel has started.
+pub(crate) async fn serve(core: Rc<Core>, context: &Context, client: ClientStream, route: &RouteName) {
+    let table = core.table();
+    let Some(route) = table.tcp_routes.iter().find(|known| known.spec.name == *route) else {
+        return reset(&client);
+    };
+    let (began, mut phases) = (Instant::now(), context.group.phases());
+    let record =
+        core.access_log.is_some().then(|| Box::new(Record::of_tcp(context.client.ip(), &route.spec.name)));
+    let connected = tokio::select! {
+        biased;
+        () = is_closed(&mut phases) => return reset(&client),
+        connected = connect(&core, context, &table, route) => connected,
+    };
+    route.tally.count(core.number, sample(connected.is_ok(), began));
+    let mut accounting = Accounting { core, route: Arc::clone(&route.tally), began, record };
+    match connected {
+        Ok((name, tunnel, upstream)) => {
+            if let Some(record) = &mut accounting.record {
+                record.upstream = Some(name);
+            }
+            let relay = Relay::new(&tunnel, (client, Bytes::new()), (upstream, Bytes::new()));
+            // A task of its own is far smaller than that of a new connection, which has room for HTTP.
+            tokio::task::spawn_local(run(Box::new((relay, tunnel)), accounting));
+        }
+        Err(error) => {
+            if route.failure_log.should_log() {
+                tracing::warn!(route = %route.spec.name, %error, "a TCP route resets its clients; see `twinsite upstream list`");
+            }
+            reset(&client);
+            accounting.finish([0, 0], Some(error.to_string()));
+        }
+    }
+}
+
+/// A connection counts like the request of a WebSocket.
+fn sample(is_connected: bool, began: Instant) -> RequestSample {
+    let status = if is_connected { StatusCode::SWITCHING_PROTOCOLS } else { StatusCode::BAD_GATEWAY };
+    RequestSample { status: status.as_u16(), duration: began.elapsed(), bytes_in: 0, bytes_out: 0 }
+}
+
+/// Tries the upstreams in turn. That is safe, because none of the client's bytes was sent.
+async fn connect(
+    core: &Core,
+    context: &Context,
+    table: &RoutingTable,
+    route: &TcpRoute,
+) -> Result<(UpstreamName, Tunnel, Stream), TcpError> {
+    if !core.admission.confirm(&context.place.permit.share) {
+        return Err(TcpError::NodeFull);
+    }
+    let ip = context.group.authority.as_ref().map(|authority| authority.ip());
+    let (mut tried, mut error) = (Vec::new(), TcpError::NoUpstream);
+    while tried.len() < ATTEMPTS_MAX
+        && let Some(upstream) =
+            choose(table, &route.selection, ip, context.address.as_bytes(), &tried, &core.turns)
+    {
+        let began = Instant::now();
+        let result = attempt(core, context, route, upstream).await;
+        upstream.tally.count(core.number, sample(result.is_ok(), began));
+        match result {
+            Ok((tunnel, stream)) => return Ok((upstream.name.clone(), tunnel, stream)),
+            Err(failure) => error = failure,
+        }
+        tried.push(upstream.name.clone());
+    }
+    Err(error)
+}
+
+async fn attempt(
+    core: &Core,
+    context: &Context,
+    route: &TcpRoute,
+    upstream: &Upstream,
+) -> Result<(Tunnel, Stream), TcpError> {
+    let limit = route.spec.connect_timeout.0;
+    // It counts from now on, so that `least_conn` spreads a rush.
+    let mut tunnel = Tunnel::new(context, upstream, route.spec.idle_timeout.0);
+    if let Some((_, slots)) = &upstream.slots {
+        let slot = timeout(limit, Arc::clone(slots).acquire_owned()).await;
+        tunnel.opened.slot = Some(slot.ok().and_then(Result::ok).ok_or(TcpError::UpstreamFull)?);
+    }
+    let ends = ClientEndpoints {
+        source: context.client,
+        destination: SocketAddr::new(context.local_ip, context.port),
+    };
+    let connected =
+        core.pool.connector.connect_for(Some(ends), &upstream.target, Purpose::Upgrade, limit).await;
+    let scope = OutcomeScope::Requests { route: route.id, upstream: Some(upstream.id) };
+    let outcome = if connected.is_ok() { Outcome::Served } else { Outcome::Unavailable };
+    core.outcomes.record(OutcomeKey { scope, client: context.client.ip().to_canonical() }, outcome);
+    let (stream, _) = connected.inspect_err(|_| core.suspect(upstream))?;
+    watch_upstream(&stream, HttpVersion::Http1);
+    Ok((tunnel, stream))
+}
+
+/// The relay comes first, so that both sockets close before they stop counting.
+async fn run(mut parts: Box<(Relay, Tunnel)>, accounting: Accounting) {
+    let (relay, tunnel) = &mut *parts;
+    let ended = tunnel.carry(relay).await;
+    // An orderly close would pass a broken stream off as complete.
+    if ended != EndReason::Closed {
+        reset(&relay.client);
+        reset_on_close(&relay.upstream);
+    }
+    ended.count();
+    accounting.finish(relay.bytes(), (ended != EndReason::Closed).then(|| ended.as_str().to_owned()));
+}
+
+impl Accounting {
+    fn finish(self, [bytes_in, bytes_out]: [u64; 2], error: Option<String>) {
+        self.route.count_bytes(self.core.number, bytes_in, bytes_out);
+        if let Some((log, mut record)) = self.core.access_log.as_ref().zip(self.record) {
+            record.duration_us = u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX);
+            (record.bytes_in, record.bytes_out, record.error) = (bytes_in, bytes_out, error);
+            log.write(&record);
+        }
+    }
+}

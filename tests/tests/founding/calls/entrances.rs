@@ -1,0 +1,88 @@
+//! A call through a second entrance, while the provider does not move the first address.
+
+use super::{AT_GRA, AT_SBG, Call, longest, lose_the_site};
+use crate::founding::two_sites::{ROUTER, SBG, SECOND_ENTRANCE, TwoSites, use_provider};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use twinsite_model::ClusterSpec;
+use twinsite_model::spec::{AnnounceMode, FloatingIpSpec, ProviderKind};
+use twinsite_tests::is_strict;
+
+fn add_entrance(spec: &mut ClusterSpec) {
+    use_provider(spec);
+    // A browser would reuse the idle connection of its page. In a real meeting, that ends after 75 s.
+    spec.proxy.keep_alive_timeout.0 = Duration::from_secs(1);
+    let first = spec.floating_ips[0].clone();
+    spec.floating_ips.push(FloatingIpSpec {
+        name: "second".parse().unwrap(),
+        joins: Some(first.name.clone()),
+        address: SECOND_ENTRANCE.parse().unwrap(),
+        provider: ProviderKind::Fixed,
+        node: Some("sbg-1".parse().unwrap()),
+        interface: None,
+        sites: Vec::new(),
+        ..first
+    });
+}
+
+/// Returns the time for which the sound stops in all, and the time until both participants are connected again.
+#[allow(clippy::print_stdout, reason = "the manual has these times")]
+fn lose(browser: &str, has_short_heartbeat: bool, event: fn(&TwoSites), path: &str) -> Option<[Duration; 2]> {
+    let prepare = |sites: &TwoSites| {
+        sites.add_ipv6();
+        let own = format!("module.exports = {{ shortHeartbeat: {has_short_heartbeat} }};");
+        std::fs::write(sites.0.folder.path().join("config.own.js"), own).unwrap();
+    };
+    let mut call = Call::start_with(browser, AnnounceMode::Site, false, add_entrance, prepare)?;
+    call.hears("join", &[AT_GRA]);
+    let connections = call.sites.sh(SBG, "ss -Htn6 state established sport = :80");
+    assert!(connections.matches("2001:db8:2::9").count() >= 2, "both use the second entrance: {connections}");
+    let provider = call.sites.1.take().unwrap();
+    let _slow = provider.hold();
+    let began = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+    event(&call.sites);
+    let reports = call.reports("join", &[path]);
+    let [silence, away] =
+        [longest(&reports, "silences"), longest(&reports, "joinedAt").saturating_sub(began)];
+    println!(
+        "{browser}, short heartbeat {has_short_heartbeat}: silence {silence:.1?}, signalling {away:.1?}"
+    );
+    is_strict().then_some([silence, away])
+}
+
+fn lose_the_standby(sites: &TwoSites) {
+    sites.sh(ROUTER, "ip link set sbg down; ip link set port2 down");
+    sites.0.lose(SBG);
+}
+
+fn outlasts_the_active_site(browser: &str) {
+    let times = lose(browser, false, lose_the_site, AT_SBG);
+    assert!(times.is_none_or(|[silence, away]| silence.as_secs() < 8 && away.as_secs() < 6));
+}
+
+fn outlasts_its_entrance(browser: &str) {
+    for has_short_heartbeat in [true, false] {
+        if let Some([silence, away]) = lose(browser, has_short_heartbeat, lose_the_standby, AT_GRA) {
+            assert!(silence.as_secs() < 3 && (!has_short_heartbeat || away.as_secs() < 13));
+        }
+    }
+}
+
+#[test]
+fn chromium_outlasts_the_active_site() {
+    outlasts_the_active_site("chromium");
+}
+
+#[test]
+fn rare_firefox_outlasts_the_active_site() {
+    outlasts_the_active_site("firefox-esr");
+}
+
+#[test]
+fn rare_chromium_outlasts_its_entrance() {
+    outlasts_its_entrance("chromium");
+}
+
+#[test]
+fn rare_firefox_outlasts_its_entrance() {
+    outlasts_its_entrance("firefox-esr");
+}
