@@ -24,7 +24,7 @@ async function launchChromium() {
   });
   return {
     async open(address) {
-      const page = await launched.newPage();
+      const page = await launched.newPage({ ignoreHTTPSErrors: true });
       page.on("pageerror", (error) => console.error(error.message));
       await page.goto(address);
       return (script) => page.evaluate(script);
@@ -33,10 +33,15 @@ async function launchChromium() {
   };
 }
 
-const browser = await (executablePath.includes("firefox") ? launchFirefox(executablePath) : launchChromium());
+// Each participant has a Firefox of its own, because two tabs of one wait for each other when they reconnect.
+const chromiumForBoth = executablePath.includes("firefox") ? undefined : await launchChromium();
+/** @type {Set<Browser>} */
+const browsers = new Set();
 
 /** @returns {Promise<Evaluate>} */
 async function participant() {
+  const browser = chromiumForBoth ?? await launchFirefox(executablePath);
+  browsers.add(browser);
   const evaluate = await browser.open(origin);
   const deadline = Date.now() + 60000;
   while (!(await evaluate("'report' in window"))) {
@@ -50,4 +55,4 @@ const pages = [await participant(), await participant()];
 for await (const order of readline.createInterface(process.stdin)) {
   console.log(JSON.stringify(await Promise.all(pages.map((evaluate) => evaluate(`report(${JSON.stringify(order)})`)))));
 }
-await browser.close();
+for (const browser of browsers) await browser.close();

@@ -45,7 +45,7 @@ export async function launchFirefox(program) {
     });
     socket.send(JSON.stringify({ id, method, params }));
   });
-  await call("session.new", { capabilities: {} });
+  await call("session.new", { capabilities: { alwaysMatch: { acceptInsecureCerts: true } } });
 
   return {
     async open(address) {

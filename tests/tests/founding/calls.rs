@@ -34,16 +34,16 @@ impl Call {
         forward: bool,
         edit: fn(&mut ClusterSpec),
     ) -> Option<Self> {
-        Self::start_with(program, mode, forward, edit, |_| {})
+        Self::start_with(program, mode, forward, edit, |_| "http://meet.test")
     }
 
-    /// `prepare` runs before any program starts.
+    /// `prepare` runs before any program starts, and returns the address of the meeting.
     fn start_with(
         program: &str,
         mode: AnnounceMode,
         forward: bool,
         edit: fn(&mut ClusterSpec),
-        prepare: impl FnOnce(&TwoSites),
+        prepare: impl FnOnce(&TwoSites) -> &'static str,
     ) -> Option<Self> {
         let (program, scripts) = (require(program)?, installed_scripts("media")?);
         require_file(scripts.join("mediasoup-worker").to_str()?).filter(|_| are_possible())?;
@@ -52,7 +52,7 @@ impl Call {
             spec.media.forward = forward;
             edit(spec);
         });
-        prepare(&sites);
+        let origin = prepare(&sites);
         for (host, name) in [(GRA, "gra-meet-1"), (SBG, "sbg-meet-1")] {
             sites.sh(host, &format!("sysctl -qw net.ipv4.ip_forward={}", u8::from(forward)));
             let start = format!(
@@ -73,7 +73,7 @@ impl Call {
         )
         .unwrap();
         browser.args(["sh", "-ec", "mount --bind \"$0\" /etc/hosts; exec node \"$@\""]).arg(records);
-        browser.arg(scripts.join("call.mjs")).arg(program).arg("http://meet.test");
+        browser.arg(scripts.join("call.mjs")).arg(program).arg(origin);
         browser.env("TMPDIR", sites.0.folder.path()).stdin(Stdio::piped()).stdout(Stdio::piped());
         Some(Self { browser: browser.spawn().unwrap(), sites })
     }

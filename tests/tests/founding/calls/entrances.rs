@@ -1,16 +1,22 @@
 //! A call through a second entrance, while the provider does not move the first address.
 
 use super::{AT_GRA, AT_SBG, Call, longest, lose_the_site};
-use crate::founding::two_sites::{ROUTER, SBG, SECOND_ENTRANCE, TwoSites, use_provider};
+use crate::founding::SOON;
+use crate::founding::hosts::DESK;
+use crate::founding::two_sites::{GRA, ROUTER, SBG, SECOND_ENTRANCE, TwoSites, use_provider};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use twinsite_model::ClusterSpec;
-use twinsite_model::spec::{AnnounceMode, FloatingIpSpec, ProviderKind};
-use twinsite_tests::is_strict;
+use twinsite_model::spec::{AnnounceMode, CertificateSpec, FloatingIpSpec, ProviderKind};
+use twinsite_tests::{is_strict, retry};
 
 fn add_entrance(spec: &mut ClusterSpec) {
     use_provider(spec);
-    // A browser would reuse the idle connection of its page. In a real meeting, that ends after 75 s.
+    // A browser would use an idle connection of its page. In a real meeting, the last one ends after 75 s.
     spec.proxy.keep_alive_timeout.0 = Duration::from_secs(1);
+    spec.proxy.head_timeout.0 = Duration::from_secs(1);
+    let (chain, key) = ("/etc/twinsite/meet.pem".into(), "/etc/twinsite/meet.key".into());
+    spec.certificates.push(CertificateSpec { name: "meet".parse().unwrap(), chain, key });
+    (spec.floating_ips[0].ports, spec.floating_ips[0].tls_ports) = (vec![80, 443], vec![443]);
     let first = spec.floating_ips[0].clone();
     spec.floating_ips.push(FloatingIpSpec {
         name: "second".parse().unwrap(),
@@ -31,11 +37,18 @@ fn lose(browser: &str, has_short_heartbeat: bool, event: fn(&TwoSites), path: &s
         sites.add_ipv6();
         let own = format!("module.exports = {{ shortHeartbeat: {has_short_heartbeat} }};");
         std::fs::write(sites.0.folder.path().join("config.own.js"), own).unwrap();
+        sites.0.run(DESK, "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=meet.test -addext subjectAltName=DNS:meet.test -addext basicConstraints=CA:FALSE -keyout meet.key -out meet.pem");
+        for host in [GRA, SBG] {
+            sites.0.run(host, "cp meet.key meet.pem /etc/twinsite");
+        }
+        "https://meet.test"
     };
     let mut call = Call::start_with(browser, AnnounceMode::Site, false, add_entrance, prepare)?;
     call.hears("join", &[AT_GRA]);
-    let connections = call.sites.sh(SBG, "ss -Htn6 state established sport = :80");
-    assert!(connections.matches("2001:db8:2::9").count() >= 2, "both use the second entrance: {connections}");
+    retry("only the two WebSockets at the second entrance", SOON, || {
+        let connections = call.sites.sh(SBG, "ss -Htn6 state established sport = :443");
+        (connections.matches("2001:db8:2::9").count() == 2).then_some(()).ok_or(connections)
+    });
     let provider = call.sites.1.take().unwrap();
     let _slow = provider.hold();
     let began = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
@@ -62,7 +75,9 @@ fn outlasts_the_active_site(browser: &str) {
 fn outlasts_its_entrance(browser: &str) {
     for has_short_heartbeat in [true, false] {
         if let Some([silence, away]) = lose(browser, has_short_heartbeat, lose_the_standby, AT_GRA) {
-            assert!(silence.as_secs() < 3 && (!has_short_heartbeat || away.as_secs() < 13));
+            // A participant hears one who has returned only after its own heartbeat has ended. That takes up to one interval.
+            let [silence_max, away_max] = if has_short_heartbeat { [3, 13] } else { [28, 48] };
+            assert!(silence.as_secs() < silence_max && away.as_secs() < away_max);
         }
     }
 }
