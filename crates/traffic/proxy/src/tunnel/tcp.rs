@@ -67,7 +67,7 @@ pub(crate) async fn serve(core: Rc<Core>, context: &Context, client: ClientStrea
             }
             let relay = Relay::new(&tunnel, (client, Bytes::new()), (upstream, Bytes::new()));
             // A task of its own is far smaller than that of a new connection, which has room for HTTP.
-            tokio::task::spawn_local(run(Box::new((relay, tunnel)), accounting));
+            tokio::task::spawn_local(run((relay, tunnel), accounting));
         }
         Err(error) => {
             if route.failure_log.should_log() {
@@ -141,16 +141,19 @@ async fn attempt(
 }
 
 /// The relay comes first, so that both sockets close before they stop counting.
-async fn run(mut parts: Box<(Relay, Tunnel)>, accounting: Accounting) {
-    let (relay, tunnel) = &mut *parts;
-    let ended = tunnel.carry(relay).await;
-    // An orderly close would pass a broken stream off as complete.
-    if ended != EndReason::Closed {
-        reset(&relay.client);
-        reset_on_close(&relay.upstream);
+#[allow(clippy::manual_async_fn, reason = "the future must not store its arguments twice")]
+fn run(mut parts: (Relay, Tunnel), accounting: Accounting) -> impl Future<Output = ()> {
+    async move {
+        let (relay, tunnel) = &mut parts;
+        let ended = tunnel.carry(relay).await;
+        // An orderly close would pass a broken stream off as complete.
+        if ended != EndReason::Closed {
+            reset(&relay.client);
+            reset_on_close(&relay.upstream);
+        }
+        ended.count();
+        accounting.finish(relay.bytes(), (ended != EndReason::Closed).then(|| ended.as_str().to_owned()));
     }
-    ended.count();
-    accounting.finish(relay.bytes(), (ended != EndReason::Closed).then(|| ended.as_str().to_owned()));
 }
 
 impl Accounting {
