@@ -29,6 +29,10 @@ for (const address of addresses) {
 let [sent, heard, consumed, failed, counted] = [0, [], 0, 0, 0];
 const listener = io(`http://127.0.0.1:${hosts[1].port}`, { transports: ["websocket"] }).on("number", (number) => heard.push(number));
 await once(listener, "connect");
+// The streams adapter has no position until its first message, so it can miss that one.
+let hasPosition = false;
+listener.on("first", () => (hasPosition = true));
+for (; !hasPosition; await sleep(20)) hosts[0].server.emit("first");
 
 let isRunning = false;
 let traffic;
