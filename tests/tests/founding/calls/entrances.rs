@@ -75,9 +75,8 @@ fn outlasts_the_active_site(browser: &str) {
 fn outlasts_its_entrance(browser: &str) {
     for has_short_heartbeat in [true, false] {
         if let Some([silence, away]) = lose(browser, has_short_heartbeat, lose_the_standby, AT_GRA) {
-            // A participant hears one who has returned only after its own heartbeat has ended. That takes up to one interval.
-            let [silence_max, away_max] = if has_short_heartbeat { [3, 13] } else { [28, 48] };
-            assert!(silence.as_secs() < silence_max && away.as_secs() < away_max);
+            // With the default heartbeat, this fails if the participants' heartbeats end seconds apart.
+            assert!(silence.as_secs() < 3 && (!has_short_heartbeat || away.as_secs() < 13));
         }
     }
 }

@@ -84,7 +84,7 @@ pub struct FloatingIpSpec {
     /// For `fixed`: the node whose host has the address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeName>,
-    /// The TCP ports on which the owner proxies HTTP. Required, except with `joins`: a second entrance has the ports of the first.
+    /// The TCP ports of the HTTP routes and the TCP routes. Required, except with `joins`: a second entrance has the ports of the first.
     #[serde(default)]
     pub ports: Vec<u16>,
     /// The subset of `ports` that uses TLS.

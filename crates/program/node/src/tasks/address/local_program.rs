@@ -25,7 +25,7 @@ const START: Duration = Duration::from_secs(10);
 /// Number of failures in a row that make a fault.
 const FAILURES_MAX: u32 = 3;
 
-/// What `on_change` learns about one address.
+/// This node's role at one address, for `on_change`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Role {
     is_owner: bool,
