@@ -1,4 +1,4 @@
-// Drives the console in Chromium against a running cluster. The argument is JSON: program, chromium, folder, floating, pids, pictures.
+// Drives the console in Chromium against a running cluster. The argument is JSON: program, chromium, folder, floating, pids, pictures, failoverShownWithinMs.
 // Each state is checked for accessibility, and saved as pictures: light and dark, wide and narrow.
 
 import assert from "node:assert/strict";
@@ -180,7 +180,7 @@ const steps = {
     delete setup.pids[node];
     const seenAt = await newOwner();
     console.log(`the page showed the new owner ${seenAt - killedAt} ms after the kill`);
-    assert.ok(seenAt >= killedAt && seenAt - killedAt <= 500);
+    assert.ok(seenAt >= killedAt && seenAt - killedAt <= setup.failoverShownWithinMs);
     await page.locator(".entry").filter({ hasText: `failover from ${node}` }).filter({ hasText: "verified" }).waitFor();
     // The leadership leaves the new owner, and the next leader raises the alarm again.
     await page.locator("header").getByText(new RegExp(`^(?!${owner()})\\S+ leads`)).waitFor();
@@ -199,7 +199,8 @@ const steps = {
     await page.getByRole("button", { name: "Pause…" }).click();
     await page.getByLabel("Reason").fill(MARKUP);
     await confirmButton(page, "Pause").click();
-    await page.getByRole("region", { name: "Problems" }).getByText(MARKUP).waitFor();
+    // The unhealthy upstream becomes a problem too, with the same markup.
+    await page.getByRole("region", { name: "Problems" }).getByText("admin demo from").filter({ hasText: MARKUP }).waitFor();
     await page.getByRole("button", { name: "Drain gra-meet-1" }).click();
     await confirmButton(page, "Drain").click();
     await page.getByText("gra-meet-1: draining", { exact: false }).waitFor();

@@ -6,7 +6,10 @@ use serde_json::{Map, json};
 use std::fs::{self, File};
 use std::io::Write;
 use std::process::{Command, Stdio};
-use twinsite_tests::{TestCluster, installed_scripts, owner, program, require, retry, run_command};
+use std::time::Duration;
+use twinsite_tests::{
+    TestCluster, installed_scripts, owner, program, require, retry, run_command, time_limit,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_console_works_in_a_browser() {
@@ -19,7 +22,8 @@ async fn the_console_works_in_a_browser() {
     let pid = |name| json!(lab.cluster.pids().of(&TestCluster::node(name)));
     let pids: Map<_, _> =
         lab.cluster.layout().nodes.iter().map(|node| (node.name.to_string(), pid(&node.name))).collect();
-    let setup = json!({ "program": program(), "chromium": chromium, "folder": folder, "floating": lab.cluster.layout().floating, "pids": pids, "pictures": packages.join("pictures") });
+    let shown_within = time_limit(Duration::from_millis(500));
+    let setup = json!({ "program": program(), "chromium": chromium, "folder": folder, "floating": lab.cluster.layout().floating, "pids": pids, "pictures": packages.join("pictures"), "failoverShownWithinMs": shown_within.as_millis() });
     let mut node = Command::new("node");
     node.arg(packages.join("console.mjs")).arg(setup.to_string());
     let output = run_command(node);
