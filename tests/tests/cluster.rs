@@ -7,5 +7,6 @@ mod certificates;
 mod host_problems;
 mod kills;
 mod members;
+mod profiles;
 mod scale;
 mod unauthorised;

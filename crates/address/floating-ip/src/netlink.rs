@@ -42,7 +42,7 @@ pub use inspect::listeners::{HostListener, HostListeners, Program};
 pub use inspect::open_connections::{
     OpenConnection, abort_connections, abort_listeners, last_ack_age, open_connections, sending_connections,
 };
-pub use inspect::preflight::{ExpectedHolder, HostFinding, obstacle, preflight_check};
+pub use inspect::preflight::{ExpectedHolder, HostFinding, is_virtual_machine, obstacle, preflight_check};
 pub use neighbours::tickle::tickle_clients;
 pub use relay::{HandshakeHold, RelayDevice, probe_client, relay_obstacle};
 pub use reply_routes::{ReplyRoute, route_replies};

@@ -5933,6 +5933,49 @@ pub struct CheckHostsResponse {
     /// One line for each host that differs from the others in what matters, with the remedy.
     #[prost(string, repeated, tag = "2")]
     pub differences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// How each timing profile suits the hosts' measurements, the shortest first. Empty without measurements.
+    #[prost(message, repeated, tag = "3")]
+    pub profiles: ::prost::alloc::vec::Vec<ProfileAssessment>,
+}
+/// How a timing profile suits the measurements.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProfileAssessment {
+    /// `lan`, `region` or `wan`.
+    #[prost(string, tag = "1")]
+    pub profile: ::prost::alloc::string::String,
+    #[prost(enumeration = "ProfileFit", tag = "2")]
+    pub fit: i32,
+    /// The measurement that limits it; empty if it fits.
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+}
+/// A node's measurements since its start, for the last week at most.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TimingMargins {
+    /// Time from the first to the last renewal in `renewal_delays`.
+    #[prost(uint64, tag = "1")]
+    pub period_ms: u64,
+    /// The times from when a renewal was due until the lease was extended, the shortest first. Only an owner renews.
+    #[prost(message, repeated, tag = "2")]
+    pub renewal_delays: ::prost::alloc::vec::Vec<DelayBucket>,
+    /// The name of the most distant voter; empty if none has responded.
+    #[prost(string, tag = "3")]
+    pub farthest_voter: ::prost::alloc::string::String,
+    /// The median of the last round trips to that voter.
+    #[prost(double, tag = "4")]
+    pub round_trip_ms: f64,
+    /// Whether the host is a virtual machine, whose clocks may stop in a pause.
+    #[prost(bool, tag = "5")]
+    pub virtual_machine: bool,
+}
+/// A bucket of a histogram. It begins where the one before it ends; empty ones are left out.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DelayBucket {
+    /// The longest delay in it.
+    #[prost(uint32, tag = "1")]
+    pub max_ms: u32,
+    #[prost(uint64, tag = "2")]
+    pub count: u64,
 }
 /// A node's report about its host.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5988,6 +6031,9 @@ pub struct HostCheck {
     /// Whether the host's node.toml still has `bootstrap = true`.
     #[prost(bool, tag = "14")]
     pub bootstrap: bool,
+    /// Absent if the node's version does not measure them.
+    #[prost(message, optional, tag = "15")]
+    pub margins: ::core::option::Option<TimingMargins>,
 }
 /// The result of a test notification.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5997,6 +6043,42 @@ pub struct TestDelivery {
     /// Empty if it was delivered.
     #[prost(string, tag = "2")]
     pub error: ::prost::alloc::string::String,
+}
+/// Whether a cluster can bear a timing profile.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ProfileFit {
+    Unspecified = 0,
+    /// No renewal took more than half of its lease, and a round trip takes at most a third of its heartbeat.
+    Fits = 1,
+    /// It would have worked, with a smaller margin.
+    Tight = 2,
+    /// A lease would have expired, or no node could lead.
+    TooShort = 3,
+}
+impl ProfileFit {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "PROFILE_FIT_UNSPECIFIED",
+            Self::Fits => "PROFILE_FIT_FITS",
+            Self::Tight => "PROFILE_FIT_TIGHT",
+            Self::TooShort => "PROFILE_FIT_TOO_SHORT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PROFILE_FIT_UNSPECIFIED" => Some(Self::Unspecified),
+            "PROFILE_FIT_FITS" => Some(Self::Fits),
+            "PROFILE_FIT_TIGHT" => Some(Self::Tight),
+            "PROFILE_FIT_TOO_SHORT" => Some(Self::TooShort),
+            _ => None,
+        }
+    }
 }
 /// Generated client implementations.
 pub mod membership_service_client {

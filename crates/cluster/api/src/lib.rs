@@ -12,6 +12,7 @@ mod forward;
 mod hosts;
 mod hub;
 pub mod json;
+mod profiles;
 mod raw;
 mod request_body;
 mod request_size;

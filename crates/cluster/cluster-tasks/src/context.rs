@@ -5,6 +5,7 @@ use crate::address::provider_calls::ProviderStatusMap;
 use crate::address::routes::Routes;
 use crate::leader::controller_task::ControllerHandle;
 use crate::observe::faults::Faults;
+use crate::peer::margins::Margins;
 use crate::peer::peers::PeerRpc;
 use crate::peer::quorum::QuorumWatch;
 use crate::runtime::NodeRuntime;
@@ -38,6 +39,8 @@ pub struct NodeContext<M: NodeRuntime, P: PeerRpc> {
     pub provider_statuses: ProviderStatusMap,
     /// The other nodes that respond to pings.
     pub peers_heard: Arc<Mutex<BTreeSet<NodeId>>>,
+    /// The measured delays of renewals and round trips.
+    pub margins: Margins,
     /// This node's lesser faults.
     pub faults: Faults,
     /// Notified of changes that need an immediate report.
@@ -80,6 +83,7 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
             quorum: QuorumWatch::default(),
             provider_statuses,
             peers_heard: Arc::default(),
+            margins: Margins::default(),
             faults: Faults::default(),
             report_soon: Arc::default(),
             routes: Routes::default(),

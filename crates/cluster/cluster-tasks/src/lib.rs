@@ -48,9 +48,9 @@ pub use observe::report_builder::{
     unable_to_serve,
 };
 pub use observe::sender::{ProbeSender, ProbeTarget, Responder};
+pub use peer::margins::{Margins, MeasuredMargins};
 pub use peer::peer_requests::PeerRequestHandler;
 pub use peer::peers::{PeerRpc, ReleaseAck, ReportAck};
-pub use peer::ping::ping_peers;
 pub use peer::quorum::QuorumWatch;
 pub use peer::report::{ObservationChange, ProbeSource};
 pub use reconcile::{NodeHooks, StaleConnections, StateReconciler};

@@ -1,5 +1,7 @@
 //! Calls to and from other nodes, and the delivery of reports.
 
+pub(crate) mod election_timing;
+pub(crate) mod margins;
 pub(crate) mod peer_requests;
 pub(crate) mod peers;
 pub(crate) mod ping;

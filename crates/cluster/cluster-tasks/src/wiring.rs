@@ -6,12 +6,14 @@ use crate::context::NodeContext;
 use crate::leader::membership_reconciler::{BootstrapInput, MembershipReconciler};
 use crate::observe::outside::ExternalProbeResults;
 use crate::observe::paths::{HostNetwork, PathMonitor};
+use crate::peer::election_timing::follow_election_timing;
 use crate::peer::peer_requests::PeerRequestHandler;
 use crate::peer::peers::PeerRpc;
 use crate::peer::ping::ping_peers;
 use crate::peer::report::{ProbeSource, Reporter};
 use crate::redis::{LocalRedisStatus, PermitIssuer, RedisControl, RedisRoleReconciler};
 use crate::runtime::NodeRuntime;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -38,7 +40,7 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
     pub fn tasks(
         &self,
         inputs: TaskInputs<M, P, impl InstanceClient, impl HostNetwork, impl ProbeSource>,
-    ) -> [Task; 5] {
+    ) -> [Task; 6] {
         let Self { me, raft, controller_task, peers, supervisor, stop, .. } = self;
         let announcing = AnnouncementTask {
             me: *me,
@@ -62,7 +64,10 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
             provider_statuses: self.provider_statuses.clone(),
             observations: inputs.observations,
         };
-        let pings = ping_peers(raft.clone(), peers.clone(), Arc::clone(&self.peers_heard), stop.clone());
+        let heard = Arc::clone(&self.peers_heard);
+        let pings = ping_peers(raft.clone(), peers.clone(), heard, self.margins.clone(), stop.clone());
+        let elections = follow_election_timing(raft.clone(), self.margins.clone());
+        let elections = stop.clone().run_until_cancelled_owned(elections).map(drop);
         let membership = MembershipReconciler {
             me: *me,
             name: inputs.name,
@@ -74,6 +79,7 @@ impl<M: NodeRuntime, P: PeerRpc> NodeContext<M, P> {
             supervisor.permanent("the delivery of announced addresses", announcing.run(stop.clone())),
             supervisor.permanent("the reporter", reporter.run(stop.clone())),
             supervisor.permanent("the pings of the other nodes", pings),
+            supervisor.permanent("the change of the election timings", elections),
             supervisor.permanent("the membership reconciler", membership.run(stop.clone())),
             // It is vital, because a stale finding could move an address.
             supervisor.permanent("the monitor of the paths", inputs.paths.run()),

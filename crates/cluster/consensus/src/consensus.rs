@@ -1,5 +1,7 @@
 //! The Raft handle: proposals, reads, subscriptions, status and shutdown.
 
+pub(crate) mod instance;
+
 use crate::changes::{StateBroadcast, StateSubscription};
 use crate::disk::{Disk, DiskError};
 use crate::elections::schedule::ElectionSchedule;
@@ -16,6 +18,7 @@ use crate::state_machine::StateMachine;
 use crate::status::{LogIndex, RaftStatus};
 use crate::transport::{RaftTrafficClass, Transport};
 use futures_util::future::{join, join_all};
+use instance::{RaftInstance, RaftParts};
 use openraft::async_runtime::Select2;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::error::{
@@ -29,7 +32,7 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use twinsite_membership::MembershipCheck;
 use twinsite_model::encoding;
-use twinsite_model::{ApplyResult, Generation, NodeId, Proposal, State};
+use twinsite_model::{ApplyResult, Generation, NodeId, Proposal, State, Timing};
 
 /// Maximum size of an encoded proposal, in bytes.
 pub(crate) const PROPOSAL_BYTES_MAX: usize = 2 << 20;
@@ -40,17 +43,19 @@ type WriteError<RT> = RaftError<Types<RT>, ClientWriteError<Types<RT>>>;
 /// Handle to one node's Raft instance. Cheap to clone. Dropping the last clone does not stop the instance;
 /// [`Self::shutdown`] does.
 pub struct Consensus<RT: AsyncRuntime> {
-    pub(crate) raft: Raft<Types<RT>, StateMachine>,
     pub(crate) shared: Arc<RaftHandleState<RT>>,
 }
 
 /// State shared by all clones of the handle.
 pub(crate) struct RaftHandleState<RT: AsyncRuntime> {
-    pub(crate) options: RaftOptions,
+    node: NodeId,
+    membership: MembershipCheck,
+    pub(crate) instance: watch::Sender<RaftInstance<RT>>,
+    pub(crate) wanted_timing: watch::Sender<Timing>,
     pub(crate) published: Arc<StateBroadcast>,
     pub(crate) turns: Arc<ElectionSchedule<RT>>,
     pub(crate) local: Arc<LocalIdentity>,
-    disk: Arc<dyn Disk>,
+    pub(crate) disk: Arc<dyn Disk>,
     status: watch::Sender<RaftStatus>,
     started: watch::Sender<bool>,
     /// Whether the node is ready to participate.
@@ -60,7 +65,7 @@ pub(crate) struct RaftHandleState<RT: AsyncRuntime> {
 
 impl<RT: AsyncRuntime> Clone for Consensus<RT> {
     fn clone(&self) -> Self {
-        Self { raft: self.raft.clone(), shared: Arc::clone(&self.shared) }
+        Self { shared: Arc::clone(&self.shared) }
     }
 }
 
@@ -83,7 +88,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         disk: Arc<dyn Disk>,
         transport: T,
     ) -> Result<Self, RaftStartError> {
-        let config = Arc::new(options.config()?);
+        let config = options.config()?;
         let mut contents = disk.load()?;
         let published =
             Arc::new(StateBroadcast::new(options.subscription_capacity, options.membership.clone()));
@@ -100,25 +105,29 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let log = LogStore::new(Arc::clone(&disk), Arc::clone(&published), &contents)?;
         let (seen, reads) = (contents.snapshot.take(), options.format_max);
         let machine = StateMachine::new(Arc::clone(&published), Arc::clone(&disk), seen, reads)?;
-        let network = Network::<RT, T>::new(Arc::clone(&local), transport.clone());
-        let urgent = Network::<RT, T>::new(Arc::clone(&local), transport);
+        let network = Network::<RT, T>::new(Arc::clone(&local), transport);
         // A node without members asks the nodes with which it would found the cluster.
         let plan = options.founding.iter().filter(|_| members.is_empty());
         let planned = plan.flat_map(|plan| plan.voters.iter().chain(&plan.others));
         let planned: Vec<_> = planned.map(|(node, address)| (node.0, Address(address.clone()))).collect();
         let founds = !planned.is_empty();
         let others = members.iter().chain(&planned).filter(|(member, _)| *member != node.0);
-        let peers =
-            others.map(|(member, address)| urgent.peer(*member, address, RaftTrafficClass::Urgent)).collect();
-        let raft = Raft::build(node.0, config, network, log.clone(), machine).await.map_err(|fatal| {
-            published.stopped().unwrap_or_else(|| RaftStopReason::Internal(fatal.to_string()))
-        })?;
+        let peers = others
+            .map(|(member, address)| network.peer(*member, address, RaftTrafficClass::Urgent))
+            .collect();
+        let parts = RaftParts { network, log: log.clone(), machine };
+        let instance = parts.build(options.clone(), config).await;
+        let instance =
+            instance.map_err(|why| published.stopped().unwrap_or(RaftStopReason::Internal(why)))?;
 
-        let status = RaftStatus::read(&raft.metrics().borrow_watched(), &published, false);
+        let status = RaftStatus::read(&instance.raft.metrics().borrow_watched(), &published, false);
         let shared = Arc::new(RaftHandleState {
             proposals: Semaphore::new(options.proposals_max),
             turns: Arc::new(ElectionSchedule::new(options.node)),
-            options,
+            node,
+            membership: options.membership,
+            instance: watch::Sender::new(instance),
+            wanted_timing: watch::Sender::new(options.timing),
             published,
             local,
             disk,
@@ -126,13 +135,21 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             started: watch::Sender::new(false),
             ready: watch::Sender::new(false),
         });
-        let consensus = Self { raft, shared };
+        let consensus = Self { shared };
         drop(RT::spawn(consensus.clone().begin(peers, founds)));
         drop(RT::spawn(consensus.clone().stop_if_outnumbered()));
-        drop(RT::spawn(consensus.clone().follow_status()));
+        drop(RT::spawn(consensus.clone().follow_status(parts)));
         drop(RT::spawn(consensus.clone().run_election_timer()));
         drop(RT::spawn(consensus.clone().limit_log(log)));
         Ok(consensus)
+    }
+
+    pub(crate) fn raft(&self) -> Raft<Types<RT>, StateMachine> {
+        self.shared.instance.borrow().raft.clone()
+    }
+
+    pub(crate) fn options(&self) -> Arc<RaftOptions> {
+        Arc::clone(&self.shared.instance.borrow().options)
     }
 
     /// Signals that the node is ready to lead. It starts participating once `options.start_delay` has passed.
@@ -144,34 +161,42 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     /// Meanwhile it asks the members whether a forced recovery has excluded this node. A founder asks later.
     async fn begin<T: Transport>(self, peers: Vec<Peer<RT, T>>, founds: bool) {
         // Twice the lease. A peer that has not responded by then counts as down and is checked on later contact.
-        let timeout = 2 * self.shared.options.timing.election_max;
+        let timeout = 2 * self.options().timing.election_max;
         let greetings = join_all(peers.iter().filter(|_| !founds).map(|peer| peer.handshake(timeout)));
-        join(RT::sleep(self.shared.options.start_delay), greetings).await;
+        join(RT::sleep(self.options().start_delay), greetings).await;
         let mut ready = self.shared.ready.subscribe();
         let stopped = self.shared.published.until_stopped();
         RT::select2(stopped, ready.wait_for(|ready| *ready)).await;
         if self.shared.published.stopped().is_none() {
-            self.raft.run();
+            self.raft().run();
             self.shared.started.send_replace(true);
             self.refresh_status();
-            if let Some(plan) = self.shared.options.founding.as_ref().filter(|_| founds) {
+            if let Some(plan) = self.options().founding.as_ref().filter(|_| founds) {
                 RT::select2(self.stopped(), self.found(plan, &peers)).await;
             }
         }
     }
 
-    async fn follow_status(self) {
-        let mut metrics = self.raft.metrics();
+    /// Publishes the status of the instance, and replaces the instance when the timing changes.
+    async fn follow_status<T: Transport>(self, parts: RaftParts<RT, T>) {
+        let (mut metrics, mut wanted) = (self.raft().metrics(), self.shared.wanted_timing.subscribe());
         loop {
-            let stopped = self.shared.published.until_stopped();
-            match RT::select2(stopped, metrics.changed()).await {
-                Select2::First(reason) => {
+            let orders = RT::select2(self.shared.published.until_stopped(), wanted.changed());
+            match RT::select2(orders, metrics.changed()).await {
+                Select2::First(Select2::First(_)) => {
                     self.refresh_status();
-                    if reason != RaftStopReason::Shutdown {
-                        // A leader that cannot write must stop sending heartbeats, so that its followers elect another.
-                        self.end_raft().await;
+                    // A leader that cannot write must stop sending heartbeats, so that its followers elect another.
+                    return self.end_raft().await;
+                }
+                Select2::First(Select2::Second(_)) => {
+                    let timing = *wanted.borrow_and_update();
+                    if *self.shared.started.borrow()
+                        && let Err(reason) = self.replace_instance(&parts, timing).await
+                    {
+                        self.shared.published.stop(reason);
                     }
-                    return;
+                    metrics = self.raft().metrics();
+                    self.refresh_status();
                 }
                 Select2::Second(Ok(())) => {
                     let running = metrics.borrow_watched().running_state.clone();
@@ -188,14 +213,14 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     }
 
     async fn end_raft(&self) {
-        if RT::timeout(self.shared.options.propose_timeout, self.raft.shutdown()).await.is_err() {
+        if RT::timeout(self.options().propose_timeout, self.raft().shutdown()).await.is_err() {
             tracing::warn!("consensus shutdown did not end in time");
         }
     }
 
     fn refresh_status(&self) {
         let started = *self.shared.started.borrow();
-        let metrics = self.raft.metrics();
+        let metrics = self.raft().metrics();
         let status = RaftStatus::read(&metrics.borrow_watched(), &self.shared.published, started);
         self.shared.status.send_if_modified(|current| {
             let is_new = *current != status;
@@ -230,7 +255,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         }
         let _turn = self.shared.proposals.try_acquire().map_err(|_| ProposeError::Busy)?;
         let write = self.write(term, Command(bytes.into()));
-        match RT::timeout(self.shared.options.propose_timeout, write).await {
+        match RT::timeout(self.options().propose_timeout, write).await {
             Ok(Ok(written)) => {
                 // The state machine returns a result for every command; see `StateMachine::apply_one`.
                 written.data.0.ok_or(ProposeError::OutcomeUnknown)
@@ -243,14 +268,18 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             }
             // The entry was in the log when the leadership changed, so the next leader may still commit it.
             Ok(Err(RaftError::APIError(_))) | Err(_) => Err(ProposeError::OutcomeUnknown),
+            Ok(Err(RaftError::Fatal(fatal))) if self.is_replacement(&fatal) => {
+                Err(ProposeError::OutcomeUnknown)
+            }
             Ok(Err(RaftError::Fatal(fatal))) => Err(self.stop_reason(&fatal).into()),
         }
     }
 
     async fn write(&self, term: Option<u64>, command: Command) -> Result<WriteResponse<RT>, WriteError<RT>> {
-        let Some(term) = term else { return self.raft.client_write(command).await };
+        let raft = self.raft();
+        let Some(term) = term else { return raft.client_write(command).await };
         let (responder, answer) = ProgressResponder::complete_only();
-        let write = self.raft.write(command).with_leader(CommittedLeaderId::new(term)).responder(responder);
+        let write = raft.write(command).with_leader(CommittedLeaderId::new(term)).responder(responder);
         write.await.map_err(RaftError::Fatal)?;
         answer.await.map_err(|_| RaftError::Fatal(Fatal::Stopped))?.map_err(RaftError::APIError)
     }
@@ -265,10 +294,10 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         if !*self.shared.started.borrow() {
             return Err(ReadError::NotLeader { leader: None });
         }
-        let timeout = self.shared.options.read_timeout;
+        let timeout = self.options().read_timeout;
         // Maximum age zero = ReadIndex; `true` = send heartbeats now rather than wait for the next round.
         let option = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(timeout);
-        match RT::timeout(2 * timeout, self.raft.get_read_linearizer(option)).await {
+        match RT::timeout(2 * timeout, self.raft().get_read_linearizer(option)).await {
             Ok(Ok(linearizer)) => Ok(LogIndex(linearizer.read_log_id().log_id().index)),
             Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)))) => {
                 Err(ReadError::NotLeader { leader: self.other_leader(&forward) })
@@ -276,6 +305,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) | Err(_) => {
                 Err(ReadError::NoQuorum)
             }
+            Ok(Err(RaftError::Fatal(fatal))) if self.is_replacement(&fatal) => Err(ReadError::NoQuorum),
             Ok(Err(RaftError::Fatal(fatal))) => Err(self.stop_reason(&fatal).into()),
         }
     }
@@ -321,7 +351,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     /// Returns the time since the newest quorum-acknowledged message was sent. Available on the leader only.
     /// Use it for display, because the clock may have been suspended meanwhile.
     pub fn quorum_ack_age(&self) -> Option<Duration> {
-        let metrics = self.raft.metrics();
+        let metrics = self.raft().metrics();
         let acked = metrics.borrow_watched().last_quorum_acked.map(|acked| *acked)?;
         Some(Instant::elapsed(&acked))
     }
@@ -338,11 +368,11 @@ impl<RT: AsyncRuntime> Consensus<RT> {
 
     /// Returns the check of certificates, which follows this node's state.
     pub fn membership_check(&self) -> &MembershipCheck {
-        &self.shared.options.membership
+        &self.shared.membership
     }
 
     pub fn node(&self) -> NodeId {
-        self.shared.options.node
+        self.shared.node
     }
 
     /// Returns this node's header for a peer, for a handshake sent outside log replication.
@@ -353,7 +383,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     /// Returns the handler for messages from peers.
     pub fn inbound(&self) -> InboundHandler<RT> {
         InboundHandler {
-            raft: self.raft.clone(),
+            instance: self.shared.instance.subscribe(),
             local: Arc::clone(&self.shared.local),
             published: Arc::clone(&self.shared.published),
             turns: Arc::clone(&self.shared.turns),
@@ -364,7 +394,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
 
     /// Starts building a snapshot. The status shows it when it is complete.
     pub async fn trigger_snapshot(&self) -> Result<(), RaftStopReason> {
-        self.raft.trigger().snapshot().await.map_err(|fatal| self.stop_reason(&fatal))
+        self.raft().trigger().snapshot().await.map_err(|fatal| self.stop_reason(&fatal))
     }
 
     /// Stops participating and releases the disk. Bounded by `options.propose_timeout`.
@@ -377,6 +407,11 @@ impl<RT: AsyncRuntime> Consensus<RT> {
 
     fn other_leader(&self, forward: &ForwardToLeader<Types<RT>>) -> Option<NodeId> {
         forward.leader_id.map(NodeId).filter(|leader| *leader != self.node())
+    }
+
+    /// Whether a call has failed only because another instance takes over.
+    fn is_replacement(&self, fatal: &Fatal<Types<RT>>) -> bool {
+        matches!(fatal, Fatal::Stopped) && self.shared.published.stopped().is_none()
     }
 
     pub(crate) fn stop_reason(&self, fatal: &Fatal<Types<RT>>) -> RaftStopReason {

@@ -22,13 +22,12 @@ impl<RT: AsyncRuntime> Consensus<RT> {
 
     /// Starts an election at the scheduled time, and retries while there is no leader.
     pub(crate) async fn run_election_timer(self) {
-        let timing = &self.shared.options.timing;
         let mut changes = self.shared.turns.0.subscribe();
         let mut stood = None;
         while self.shared.published.stopped().is_none() {
-            let turn = changes.borrow_and_update().clone();
+            let (turn, timing) = (changes.borrow_and_update().clone(), self.timing());
             let silence = async {
-                match turn.next_election_at(timing, stood) {
+                match turn.next_election_at(&timing, stood) {
                     Some(at) => RT::sleep_until(at).await,
                     None => std::future::pending().await,
                 }
@@ -39,9 +38,8 @@ impl<RT: AsyncRuntime> Consensus<RT> {
                 Select2::Second(()) => {
                     if self.may_stand() {
                         tracing::debug!(place = turn.position(), "starting a scheduled election");
-                        if self.raft.trigger().elect(true).await.is_err() {
-                            return;
-                        }
+                        // It fails if the node stops, or while its instance is replaced.
+                        drop(self.raft().trigger().elect(true).await);
                     }
                     stood = Some(RT::Instant::now());
                 }
@@ -52,7 +50,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     /// Whether this node may start an election. A leader needs none. A candidate has won its pre-vote and its
     /// votes are being written to disk, so another round would discard that progress.
     fn may_stand(&self) -> bool {
-        let state = self.raft.server_metrics().borrow_watched().state;
+        let state = self.raft().server_metrics().borrow_watched().state;
         !matches!(state, ServerState::Leader | ServerState::Candidate)
     }
 }

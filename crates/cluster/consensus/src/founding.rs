@@ -54,7 +54,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         plan: &FoundingPlan,
         peers: &[Peer<RT, T>],
     ) -> bool {
-        let timing = self.shared.options.timing;
+        let timing = self.options().timing;
         let (mut had_majority, mut is_logged) = (false, false);
         while self.history() == LogHistory::Empty {
             let ask =

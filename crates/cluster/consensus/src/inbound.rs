@@ -1,6 +1,7 @@
 //! Handles Raft requests from peers. The server side of a transport passes its messages here.
 
 use crate::changes::StateBroadcast;
+use crate::consensus::instance::RaftInstance;
 use crate::disk::{self, Disk};
 use crate::elections::schedule::ElectionSchedule;
 use crate::history::LogHistory;
@@ -21,7 +22,7 @@ use twinsite_model::{DisabledRule, DisabledRules, NodeId};
 
 /// Handler for messages from peers. Cheap to clone.
 pub struct InboundHandler<RT: AsyncRuntime> {
-    pub(crate) raft: Raft<Types<RT>, StateMachine>,
+    pub(crate) instance: watch::Receiver<RaftInstance<RT>>,
     pub(crate) local: Arc<LocalIdentity>,
     pub(crate) published: Arc<StateBroadcast>,
     pub(crate) turns: Arc<ElectionSchedule<RT>>,
@@ -32,7 +33,7 @@ pub struct InboundHandler<RT: AsyncRuntime> {
 impl<RT: AsyncRuntime> Clone for InboundHandler<RT> {
     fn clone(&self) -> Self {
         Self {
-            raft: self.raft.clone(),
+            instance: self.instance.clone(),
             local: Arc::clone(&self.local),
             published: Arc::clone(&self.published),
             turns: Arc::clone(&self.turns),
@@ -49,6 +50,10 @@ impl From<WireError> for MessageRejection {
 }
 
 impl<RT: AsyncRuntime> InboundHandler<RT> {
+    fn raft(&self) -> Raft<Types<RT>, StateMachine> {
+        self.instance.borrow().raft.clone()
+    }
+
     /// Handles one message. The caller must have authenticated the sender as the node in the header.
     pub async fn exchange(
         &self,
@@ -76,11 +81,11 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
                 // Record this before the vote reaches the disk, which takes time. Only a node that won the
                 // pre-vote requests a vote.
                 self.turns.record_vote();
-                Answer::Vote(self.voted(self.raft.vote(self.vote_request(ballot)?).await)?)
+                Answer::Vote(self.voted(self.raft().vote(self.vote_request(ballot)?).await)?)
             }
             Ask::PreVote(ballot) => {
                 self.turns.record_pre_vote_request();
-                Answer::PreVote(self.voted(self.raft.pre_vote(self.vote_request(ballot)?).await)?)
+                Answer::PreVote(self.voted(self.raft().pre_vote(self.vote_request(ballot)?).await)?)
             }
             Ask::Greeting(pb::Blank {}) => Answer::Greeting(pb::Blank {}),
             Ask::Transfer(transfer) => Answer::Transfer(self.transfer(transfer).await?),
@@ -97,7 +102,7 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
         let from = self.admit(opening.header.as_ref())?;
         let vote = wire::to_vote(opening.vote)?;
         let meta = wire::to_snapshot(opening.snapshot.ok_or(MessageRejection::Malformed)?, &content)?;
-        let installed = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: content }).await;
+        let installed = self.raft().install_full_snapshot(vote, Snapshot { meta, snapshot: content }).await;
         let answer = installed.map_err(|_| MessageRejection::NotTakingPart)?;
         // openraft skips a snapshot whose entries are already in the log and committed. The response reports
         // them as durable, but some may still be queued. The disk writes in order, so an empty write waits
@@ -150,7 +155,7 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
             leader_commit: append.committed.map(wire::to_log_id),
         };
         let response =
-            self.raft.append_entries(request).await.map_err(|_| MessageRejection::NotTakingPart)?;
+            self.raft().append_entries(request).await.map_err(|_| MessageRejection::NotTakingPart)?;
         if !matches!(response, Err(AppendError::HigherVote(_))) {
             self.turns.record_leader_contact(from);
         }
@@ -176,7 +181,7 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
     async fn transfer(&self, transfer: pb::Transfer) -> Result<pb::TransferResult, MessageRejection> {
         let vote = wire::to_vote(transfer.vote)?;
         let request = TransferLeaderRequest::new(vote, transfer.to, transfer.last.map(wire::to_log_id));
-        let result = self.raft.handle_transfer_leader(request).await;
+        let result = self.raft().handle_transfer_leader(request).await;
         let result = result.map_err(|_| MessageRejection::NotTakingPart)?;
         Ok(pb::TransferResult { declined: result.err().map(|error| error.to_string()).unwrap_or_default() })
     }
@@ -184,7 +189,7 @@ impl<RT: AsyncRuntime> InboundHandler<RT> {
     /// A ballot only says that a leader has asked for the election. That leader has the term before the ballot's, and a
     /// term has one leader. So a transfer from an earlier leader overrides no lease of a later one.
     fn vote_request(&self, ballot: pb::Ballot) -> Result<VoteRequest<Types<RT>>, WireError> {
-        let (vote, own) = (wire::to_vote(ballot.vote)?, self.raft.metrics().borrow_watched().vote);
+        let (vote, own) = (wire::to_vote(ballot.vote)?, self.raft().metrics().borrow_watched().vote);
         let is_from_own_leader = own.committed && own.leader_id.term + 1 == vote.leader_id.term;
         Ok(VoteRequest {
             vote,

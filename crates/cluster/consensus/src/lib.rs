@@ -54,7 +54,9 @@ pub use options::{ElectionBias, RaftOptions};
 pub use recovery::{RecoveryError, RecoveryOutcome, recover, recover_disk};
 pub use status::{LogIndex, MemberRole, MemberStatus, RaftStatus};
 pub use tokio_runtime::TokioRuntime;
-pub use transport::{RaftDestination, RaftTrafficClass, SnapshotTransfer, Transport, TransportError};
+pub use transport::{
+    ConnectionPair, RaftDestination, RaftTrafficClass, SnapshotTransfer, Transport, TransportError,
+};
 
 #[cfg(test)]
 mod tests;

@@ -24,10 +24,14 @@ pub(crate) struct LogStore {
     log: Arc<Mutex<Log>>,
     disk: Arc<dyn Disk>,
     published: Arc<StateBroadcast>,
+    /// Number of the openraft instance that uses this handle.
+    instance: u64,
 }
 
 #[derive(Default)]
 struct Log {
+    /// Number of the only openraft instance that may read.
+    instance: u64,
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
@@ -47,7 +51,20 @@ impl LogStore {
             path: "of this node".to_owned(),
             what: format!("the log: {error}"),
         })?;
-        Ok(Self { log: Arc::new(Mutex::new(log)), disk, published })
+        Ok(Self { log: Arc::new(Mutex::new(log)), disk, published, instance: 0 })
+    }
+
+    /// Returns a handle for a new openraft instance. Replication tasks of an earlier one may still run, and must not send
+    /// the entries of a later leader under their vote.
+    pub(crate) fn hand_over(&self) -> Self {
+        let mut log = self.log();
+        log.instance += 1;
+        Self { instance: log.instance, ..self.clone() }
+    }
+
+    fn readable_log(&self) -> io::Result<MutexGuard<'_, Log>> {
+        let log = Some(self.log()).filter(|log| log.instance == self.instance);
+        log.ok_or_else(|| io::Error::other("another instance has the log"))
     }
 
     /// Returns the size of all entries, in bytes.
@@ -114,7 +131,7 @@ impl<RT: AsyncRuntime> RaftLogReader<Types<RT>> for LogStore {
         &mut self,
         range: Range,
     ) -> io::Result<Vec<Entry>> {
-        Ok(self.log().entries.range(range).map(|(_, entry)| entry.clone()).collect())
+        Ok(self.readable_log()?.entries.range(range).map(|(_, entry)| entry.clone()).collect())
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -122,7 +139,7 @@ impl<RT: AsyncRuntime> RaftLogReader<Types<RT>> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let log = self.log();
+        let log = self.readable_log()?;
         let mut bytes = 0;
         let batch = log.entries.range(start..end).take_while(|(_, entry)| {
             let is_first = bytes == 0;

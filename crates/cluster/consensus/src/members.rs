@@ -25,8 +25,8 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         }
         let members: BTreeMap<_, _> =
             members.iter().map(|(node, address)| (node.0, Address(address.clone()))).collect();
-        let timeout = self.shared.options.propose_timeout;
-        match RT::timeout(timeout + self.shared.options.start_delay, self.raft.initialize(members)).await {
+        let timeout = self.options().propose_timeout;
+        match RT::timeout(timeout + self.options().start_delay, self.raft().initialize(members)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(RaftError::APIError(InitializeError::NotAllowed(_)))) => {
                 Err(MembershipError::AlreadyInitialised)
@@ -98,7 +98,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let nodes: BTreeMap<_, _> = membership.nodes().map(|(id, address)| (*id, address.clone())).collect();
         let joint =
             Membership::new(vec![others, all], nodes).map_err(|_| MembershipError::NotMember(node))?;
-        self.await_change(self.raft.append_membership(joint, Payload::Blank, [])).await
+        self.await_change(self.raft().append_membership(joint, Payload::Blank, [])).await
     }
 
     /// Changes a member's address. A wrong address is safe, because the responding peer must authenticate.
@@ -111,12 +111,12 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     }
 
     fn membership(&self) -> Membership {
-        self.raft.metrics().borrow_watched().membership_config.membership().clone()
+        self.raft().metrics().borrow_watched().membership_config.membership().clone()
     }
 
     /// Returns how many entries a peer lacks, as far as this leader knows.
     pub(crate) fn behind(&self, node: NodeId) -> u64 {
-        let metrics = self.raft.metrics();
+        let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         let next = metrics.last_log_index.map_or(0, |last| last + 1);
         let matched = metrics.replication.as_ref().and_then(|all| all.get(&node.0).copied().flatten());
@@ -127,14 +127,14 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         if !self.status().borrow().started {
             return Err(MembershipError::NotLeader { leader: None });
         }
-        self.await_change(self.raft.change_membership(change, retain)).await
+        self.await_change(self.raft().change_membership(change, retain)).await
     }
 
     async fn await_change<T>(
         &self,
         changing: impl Future<Output = Result<T, RaftError<Types<RT>, ClientWriteError<Types<RT>>>>> + Send,
     ) -> Result<(), MembershipError> {
-        match RT::timeout(self.shared.options.propose_timeout, changing).await {
+        match RT::timeout(self.options().propose_timeout, changing).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RaftError::APIError(error))) => Err(Self::decline(error)),
             Ok(Err(RaftError::Fatal(fatal))) => Err(self.stop_reason(&fatal).into()),

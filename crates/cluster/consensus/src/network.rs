@@ -34,6 +34,12 @@ pub(crate) struct Network<RT, T> {
     runtime: PhantomData<fn() -> RT>,
 }
 
+impl<RT, T: Transport> Clone for Network<RT, T> {
+    fn clone(&self) -> Self {
+        Self::new(Arc::clone(&self.local), self.transport.clone())
+    }
+}
+
 impl<RT, T: Transport> Network<RT, T> {
     pub(crate) fn new(local: Arc<LocalIdentity>, transport: T) -> Self {
         Self { local, transport, runtime: PhantomData }

@@ -73,6 +73,12 @@ impl RaftOptions {
         }
     }
 
+    /// Returns these options with another timing, and with the timeouts that follow from it.
+    pub(crate) fn with_timing(&self, timing: Timing) -> Self {
+        let Self { propose_timeout, read_timeout, .. } = Self::new(self.cluster.clone(), self.node, timing);
+        Self { timing, propose_timeout, read_timeout, ..self.clone() }
+    }
+
     pub(crate) fn config(&self) -> Result<Config, RaftStartError> {
         let ms = |duration: Duration| duration.as_millis() as u64;
         let (min, max) = (ms(self.timing.election_min), ms(self.timing.election_max));

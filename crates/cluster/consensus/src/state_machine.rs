@@ -26,11 +26,15 @@ pub(crate) struct StateMachine {
     disk: Arc<dyn Disk>,
     /// The newest encoding that can be read.
     format_max: Format,
+    /// Number of the openraft instance that uses this handle.
+    instance: u64,
 }
 
 /// The data that applied entries modify.
 #[derive(Clone, Default)]
 struct Core {
+    /// Number of the only openraft instance that may change this.
+    instance: u64,
     applied: Option<LogId>,
     membership: StoredMembership,
     state: State,
@@ -49,7 +53,20 @@ impl StateMachine {
     ) -> Result<Self, DiskError> {
         let snapshot = snapshot.map(|(header, content)| open_snapshot(&header, content)).transpose()?;
         let core = Core { snapshot, ..Core::default() };
-        Ok(Self { core: Arc::new(Mutex::new(core)), published, disk, format_max })
+        Ok(Self { core: Arc::new(Mutex::new(core)), published, disk, format_max, instance: 0 })
+    }
+
+    /// Returns a handle for a new openraft instance. The worker of an earlier one may still run, and must not apply
+    /// an entry that the new one applies too.
+    pub(crate) fn hand_over(&self) -> Self {
+        let mut core = self.core();
+        core.instance += 1;
+        Self { instance: core.instance, ..self.clone() }
+    }
+
+    fn writable_core(&self) -> io::Result<MutexGuard<'_, Core>> {
+        let core = Some(self.core()).filter(|core| core.instance == self.instance);
+        core.ok_or_else(|| io::Error::other("another instance has the state"))
     }
 
     fn core(&self) -> MutexGuard<'_, Core> {
@@ -58,7 +75,7 @@ impl StateMachine {
     }
 
     fn apply_one(&self, entry: &Entry) -> io::Result<Outcome> {
-        let mut core = self.core();
+        let mut core = self.writable_core()?;
         let outcome = match &entry.payload {
             Payload::Blank => None,
             Payload::Membership(membership) => {
@@ -96,7 +113,7 @@ impl StateMachine {
     /// Stores a snapshot on disk and in memory, unless a newer one is stored.
     async fn store_snapshot(&self, meta: &SnapshotMeta, content: &Bytes) -> io::Result<()> {
         let durable = {
-            let mut core = self.core();
+            let mut core = self.writable_core()?;
             if core.snapshot.as_ref().is_some_and(|(current, _)| current.last_log_id > meta.last_log_id) {
                 return Ok(());
             }
@@ -192,7 +209,7 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
             .map_err(|error| undecodable(error.to_string()))?;
         self.store_snapshot(meta, &content).await?;
 
-        let mut core = self.core();
+        let mut core = self.writable_core()?;
         core.applied = meta.last_log_id;
         core.membership = meta.last_membership.clone();
         core.retired = decoded.retired.into_iter().collect();

@@ -15,4 +15,5 @@ mod harness;
 mod membership;
 mod stalled_disk;
 mod storage;
+mod timing_change;
 mod traps;

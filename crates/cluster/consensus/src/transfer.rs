@@ -20,7 +20,7 @@ const ROUND_TRIPS: u32 = 3;
 impl<RT: AsyncRuntime> Consensus<RT> {
     /// Transfers the leadership to a voter that has caught up and currently responds quickly.
     pub async fn transfer_leadership(&self, to: NodeId) -> Result<(), TransferError> {
-        self.transfer(to, self.shared.options.timing.election_min / ROUND_TRIPS).await
+        self.transfer(to, self.options().timing.election_min / ROUND_TRIPS).await
     }
 
     /// Transfers the leadership also to a distant voter. That may end in an election, so it is only for a leader that leaves.
@@ -30,20 +30,20 @@ impl<RT: AsyncRuntime> Consensus<RT> {
 
     /// A round trip takes up to one heartbeat, and a message may wait for the response to the one before it.
     fn response_timeout(&self) -> Duration {
-        let timing = self.shared.options.timing;
+        let timing = self.options().timing;
         timing.election_min.max(2 * timing.heartbeat)
     }
 
     /// `timeout` is the longest round trip to the target.
     async fn transfer(&self, to: NodeId, timeout: Duration) -> Result<(), TransferError> {
-        let timing = self.shared.options.timing;
+        let timing = self.options().timing;
         let term = self.check_transfer(to)?;
         if to == self.node() {
             return Ok(());
         }
 
         let asked_at = RT::Instant::now();
-        self.raft.trigger().heartbeat().await.map_err(|fatal| self.stop_reason(&fatal))?;
+        self.raft().trigger().heartbeat().await.map_err(|fatal| self.stop_reason(&fatal))?;
         let answers = |metrics: &RaftMetrics<Types<RT>>| {
             let acked = metrics.heartbeat.as_ref().and_then(|all| all.get(&to.0).copied().flatten());
             acked.is_some_and(|acked| *acked >= asked_at)
@@ -64,12 +64,12 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         }
         self.check_transfer(to)?;
 
-        self.raft.trigger().transfer_leader(to.0).await.map_err(|fatal| self.stop_reason(&fatal))?;
+        self.raft().trigger().transfer_leader(to.0).await.map_err(|fatal| self.stop_reason(&fatal))?;
         let done = |metrics: &RaftMetrics<Types<RT>>| {
             metrics.current_term > term && metrics.current_leader.is_some()
         };
         if self.wait_for_metrics(timing.election_max, done).await {
-            let leader = self.raft.metrics().borrow_watched().current_leader;
+            let leader = self.raft().metrics().borrow_watched().current_leader;
             return if leader == Some(to.0) { Ok(()) } else { Err(TransferError::Failed(to)) };
         }
         // The next voter in the election order will stand.
@@ -81,7 +81,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         if let Some(reason) = self.shared.published.stopped() {
             return Err(reason.into());
         }
-        let metrics = self.raft.metrics();
+        let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         if metrics.state != ServerState::Leader {
             let leader = metrics.current_leader.map(NodeId).filter(|leader| *leader != self.node());
@@ -98,7 +98,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         timeout: Duration,
         wanted: impl Fn(&RaftMetrics<Types<RT>>) -> bool + Send + Sync,
     ) -> bool {
-        let mut metrics = self.raft.metrics();
+        let mut metrics = self.raft().metrics();
         let becoming = async {
             loop {
                 if wanted(&metrics.borrow_watched()) {

@@ -1,5 +1,9 @@
 //! Transport interface between peers. [`crate::grpc`] is the production transport; tests and the simulation have their own.
 
+mod connection_pair;
+
+pub use connection_pair::ConnectionPair;
+
 use crate::identity::MessageRejection;
 use crate::pb;
 use bytes::Bytes;

@@ -2,7 +2,7 @@
 //! wake-up for decisions that are not due yet.
 
 use crate::controller::{Controller, EvaluationScope};
-use crate::duties::{drills, format, pause, rooms};
+use crate::duties::{drills, format, longer_leases, pause, rooms};
 use crate::evidence::leader_term::Subject;
 use crate::evidence::view::View;
 use crate::evidence::{grade, site_health};
@@ -269,12 +269,12 @@ impl EvaluationPass<'_> {
         }
     }
 
-    /// Maintains pauses, drills, the storage format and rooms, and resolves revocations with an unknown outcome.
+    /// Maintains pauses, drills, the storage format, the lease bound and rooms, and resolves revocations with an unknown outcome.
     fn maintenance(&mut self) {
         let Some(view) = self.view() else { return };
         let wakes = [pause::wake(&view), drills::wake(&view)];
         let ends = pause::expiry(&view).into_iter().chain(drills::expiry(&view));
-        let due: Vec<_> = ends.chain(format::upgrade(&view)).collect();
+        let due: Vec<_> = ends.chain(format::upgrade(&view)).chain(longer_leases::expiry(&view)).collect();
         let barrier = view.leader_term.needs_barrier().then(barrier);
         for wake in wakes {
             self.wake_at(wake);

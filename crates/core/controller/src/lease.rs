@@ -129,6 +129,10 @@ pub struct LeaseClient {
     /// Send times of the unanswered renewals.
     sent: BTreeMap<u64, BootTime>,
     last_sent: Option<BootTime>,
+    /// Time at which the renewal after the last granted one was due, unless the leader or the token has changed since.
+    due: Option<BootTime>,
+    /// The time from `due` to the last grant, until the caller takes it.
+    renewal_delay: Option<Duration>,
     /// Whether a held lease is renewed at the multiples of the interval.
     is_aligned: bool,
     /// The number of the newest stop.
@@ -150,6 +154,8 @@ impl LeaseClient {
             seq: 0,
             sent: BTreeMap::new(),
             last_sent: None,
+            due: None,
+            renewal_delay: None,
             is_aligned: false,
             stops: 0,
             shutting_down: false,
@@ -159,7 +165,13 @@ impl LeaseClient {
 
     /// Sets the timing. Leases already granted are unchanged.
     pub fn set_timing(&mut self, timing: Timing) {
-        self.timing = timing;
+        (self.timing, self.due) = (timing, None);
+    }
+
+    /// Returns the time by which the last grant was late, once. An election does not count, because it lasts as long as
+    /// the timings say.
+    pub fn take_renewal_delay(&mut self) -> Option<Duration> {
+        self.renewal_delay.take()
     }
 
     /// Sets the number of floating IPs in the cluster. Many addresses renew at the same times, so that their renewals
@@ -188,7 +200,7 @@ impl LeaseClient {
                 self.shutting_down = true;
                 self.end(&mut out);
             }
-            LeaseClientInput::NewLeader => self.last_sent = None,
+            LeaseClientInput::NewLeader => (self.last_sent, self.due) = (None, None),
             LeaseClientInput::Tick => {}
         }
         self.send(now, &mut out);
@@ -229,7 +241,7 @@ impl LeaseClient {
             Some(owner) => {
                 self.stop_immediately(out);
                 self.sent.clear();
-                self.last_sent = None;
+                (self.last_sent, self.due) = (None, None);
                 self.phase = if self.ended.is_some_and(|ended| owner.token <= ended) {
                     Phase::Released { token: owner.token }
                 } else {
@@ -299,6 +311,7 @@ impl LeaseClient {
             _ => true,
         };
         if later && now < until {
+            self.renewal_delay = self.due.replace(sent + self.timing.renew).map(|due| now.since(due));
             self.phase = Phase::Holding { token, until };
             out.push(LeaseClientAction::Hold { token, until });
         }

@@ -23,7 +23,7 @@ pub struct LogProposal {
     /// The command. Required.
     #[prost(
         oneof = "log_proposal::Command",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62, 63, 64, 65, 66, 67, 68"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69"
     )]
     pub command: ::core::option::Option<log_proposal::Command>,
 }
@@ -161,6 +161,9 @@ pub mod log_proposal {
         /// Since format 17. Ends the closure of a second entrance.
         #[prost(message, tag = "68")]
         OpenEntrance(super::OpenEntrance),
+        /// Since format 17. Records that the longer leases of earlier specifications have expired.
+        #[prost(message, tag = "69")]
+        ForgetLongerLeases(super::ForgetLongerLeases),
     }
 }
 /// Records the start or the end of outages.
@@ -221,6 +224,13 @@ pub struct OpenEntrance {
     /// The reason, in one line.
     #[prost(string, tag = "2")]
     pub why: ::prost::alloc::string::String,
+}
+/// Records that the longer leases of earlier specifications have expired.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForgetLongerLeases {
+    /// The revision at which the specification last changed. The command has no effect at another.
+    #[prost(uint64, tag = "1")]
+    pub spec_changed: u64,
 }
 /// Ends a trial.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -105,6 +105,7 @@ impl State {
             Command::ApplySpec { spec } => self.apply_spec(revision, spec, by),
             Command::TrySpec { spec, duration } => self.try_spec(revision, spec, by, *duration),
             Command::EndTrial { trial, failure } => Ok(self.end_trial(revision, *trial, failure.as_deref())),
+            Command::ForgetLongerLeases { spec_changed } => Ok(self.forget_longer_leases(*spec_changed)),
             Command::RecordOutages { outages } => Ok(self.record_outages(outages)),
             Command::CloseEntrance { ip, why, is_manual } => self.close_entrance(ip, why, *is_manual),
             Command::OpenEntrance { ip, why } => Ok(self.open_entrance(ip, why)),

@@ -137,7 +137,7 @@ fn node_spec() -> impl Strategy<Value = NodeSpec> {
 
 fn spec() -> impl Strategy<Value = Arc<ClusterSpec>> {
     let parts = (
-        select(vec![Profile::Lan, Profile::Wan]),
+        select(Profile::ALL.to_vec()),
         of(duration()),
         duration(),
         vec(node_spec(), 0..3),

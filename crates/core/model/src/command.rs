@@ -327,6 +327,12 @@ pub enum Command {
         /// How the service failed. The former specification then returns.
         failure: Option<String>,
     },
+    /// Records that the longer leases of earlier specifications have expired, so that no new leader waits for them.
+    /// It has no effect after a later change of the specification.
+    ForgetLongerLeases {
+        /// The [`State::spec_changed`](crate::State::spec_changed) that the leader saw.
+        spec_changed: Revision,
+    },
 }
 
 /// A verdict to record.
@@ -355,6 +361,7 @@ impl Command {
             | Self::RecordOutages { .. }
             | Self::CloseEntrance { .. }
             | Self::OpenEntrance { .. }
+            | Self::ForgetLongerLeases { .. }
             | Self::EndTrial { .. } => Format::EXCLUSIONS,
             Self::BeginOperation { detection, .. } if !detection.is_zero() => Format::RECORDS,
             Self::BeginOperation { reason, .. } if reason.is_of_format_9() => Format::AVAILABILITY,

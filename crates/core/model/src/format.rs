@@ -41,6 +41,7 @@ impl Format {
     pub const RECORDS: Self = Self(16);
     /// Replaces the secrets that a removed or withdrawn node knew. A node that never started holds back no format.
     /// A switchover can close the connections. Adds the record of outages, trials, second entrances and TCP routes.
+    /// Adds the profile `region`, and ends the wait for the leases of earlier specifications.
     pub const EXCLUSIONS: Self = Self(17);
     /// The newest format that this program reads and writes.
     pub const NEWEST: Self = Self::EXCLUSIONS;

@@ -156,6 +156,7 @@ impl ClusterSpec {
             slack: pick(over.slack, base.slack),
             provider_call: pick(over.provider_call, base.provider_call),
             drift_ppm: over.drift_ppm.unwrap_or(base.drift_ppm),
+            detection_unit_min: base.detection_unit_min,
         }
     }
 
@@ -200,7 +201,8 @@ impl ClusterSpec {
 
     /// Whether it uses a setting of [`Format::EXCLUSIONS`].
     fn is_of_format_17(&self) -> bool {
-        self.floating_ips.iter().any(FloatingIpSpec::is_of_format_17)
+        self.profile == Profile::Region
+            || self.floating_ips.iter().any(FloatingIpSpec::is_of_format_17)
             || !self.tcp_routes.is_empty()
             || self.upstreams.iter().any(|upstream| upstream.is_tcp() || upstream.health.protocol.is_some())
     }

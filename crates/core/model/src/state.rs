@@ -92,8 +92,8 @@ pub struct State {
     /// of a dynamic upstream changed.
     pub spec_settled: Revision,
     /// The longest lease that any specification has allowed. A leader that is elected, restarted or loaded
-    /// from a snapshot after the lease was shortened must still wait out older grants. The value is
-    /// permanent, because no shared clock can establish their end. Read it through [`State::lease_bound`].
+    /// from a snapshot after the lease was shortened must still wait out older grants. The value shrinks
+    /// only by [`Command::ForgetLongerLeases`](crate::Command::ForgetLongerLeases). Read it through [`State::lease_bound`].
     pub longest: LeaseBound,
     /// Each node's current incarnation.
     pub nodes: BTreeMap<NodeId, NodeIncarnation>,

@@ -25,6 +25,8 @@ pub struct Timing {
     pub provider_call: Duration,
     /// `r`: the bound on the rate error of any clock in the cluster, in parts per million.
     pub drift_ppm: u32,
+    /// The least [`Self::detection_unit`]. It keeps a short lease from shortening the delays for partial failures.
+    pub detection_unit_min: Duration,
 }
 
 /// A named set of timings.
@@ -33,15 +35,23 @@ pub struct Timing {
 pub enum Profile {
     /// For sites about a millisecond apart; gives fast recovery.
     Lan,
+    /// For sites up to about 20 ms apart; replaces a silent host within a second.
+    Region,
     /// For sites on a wide-area network; tolerates a live migration of 2 to 3 s.
     #[default]
     Wan,
+}
+
+impl Profile {
+    /// All profiles, the one with the shortest lease first.
+    pub const ALL: [Self; 3] = [Self::Lan, Self::Region, Self::Wan];
 }
 
 impl fmt::Display for Profile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Lan => "lan",
+            Self::Region => "region",
             Self::Wan => "wan",
         })
     }
@@ -65,6 +75,19 @@ impl Timing {
                 slack: ms(20),
                 provider_call: ms(2_000),
                 drift_ppm: DRIFT_PPM_DEFAULT,
+                detection_unit_min: Duration::ZERO,
+            },
+            // Probes and providers cross the same public networks as with `wan`, and get the same time.
+            Profile::Region => Self {
+                heartbeat: ms(75),
+                election_min: ms(150),
+                election_max: ms(250),
+                renew: ms(75),
+                lease: ms(850),
+                slack: ms(50),
+                provider_call: ms(10_000),
+                drift_ppm: DRIFT_PPM_DEFAULT,
+                detection_unit_min: ms(3_000),
             },
             // Heartbeat and voters' lease are long enough for a round trip of 0.35 s between the sites. They
             // are short enough to recover within `lease + 1.5 s` if leader and owner are lost together.
@@ -77,6 +100,7 @@ impl Timing {
                 slack: ms(100),
                 provider_call: ms(10_000),
                 drift_ppm: DRIFT_PPM_DEFAULT,
+                detection_unit_min: Duration::ZERO,
             },
         }
     }
@@ -93,14 +117,19 @@ impl Timing {
         elections.saturating_add(self.lease.saturating_mul(2)).saturating_add(self.wait())
     }
 
+    /// Time from which the pace of probes and the delays for partial failures derive.
+    pub fn detection_unit(&self) -> Duration {
+        self.lease.max(self.detection_unit_min)
+    }
+
     /// `D` of the liveness rule: time for which a running owner must be unreachable before its address moves.
     pub fn detection_time(&self) -> Duration {
-        self.lease.saturating_mul(3).max(Duration::from_secs(3))
+        self.detection_unit().saturating_mul(3).max(Duration::from_secs(3))
     }
 
     /// Time that a move waits for another node to reach the address at its new owner.
     pub fn verify_timeout(&self) -> Duration {
-        self.lease.saturating_mul(2).max(Duration::from_secs(5))
+        self.detection_unit().saturating_mul(2).max(Duration::from_secs(5))
     }
 
     /// Time that the liveness rule adds for each candidate that gets the address and fails to serve it.
@@ -131,9 +160,15 @@ impl Timing {
         self.heartbeat
     }
 
-    /// Time after which the guardian kills an unresponsive node: `L - K` after the last grant's send time.
-    pub fn guardian_limit(&self) -> Duration {
-        self.lease.saturating_sub(self.slack)
+    /// Longest time by which the grant of a renewal may be late. After it, the owner stops serving.
+    pub fn renewal_delay_max(&self) -> Duration {
+        self.lease.saturating_sub(self.renew).saturating_sub(self.slack)
+    }
+
+    /// Whether both have the same heartbeat and election timeouts.
+    pub fn has_elections_of(&self, other: &Self) -> bool {
+        let of = |timing: &Self| (timing.heartbeat, timing.election_min, timing.election_max);
+        of(self) == of(other)
     }
 
     /// Every inequality that must hold, with the numbers filled in. Printed by `twinsite check --timing`.
@@ -250,8 +285,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_profiles_hold_their_inequalities() {
-        for profile in [Profile::Lan, Profile::Wan] {
+    fn region_keeps_the_delays_of_wan_for_partial_failures() {
+        let delays =
+            |timing: Timing| (timing.detection_time(), timing.verify_timeout(), timing.provider_call);
+        assert_eq!(delays(Timing::of(Profile::Region)), delays(Timing::of(Profile::Wan)));
+        assert!(Timing::of(Profile::Region).wait() < Duration::from_secs(1));
+    }
+
+    #[test]
+    fn all_profiles_hold_their_inequalities() {
+        for profile in Profile::ALL {
             for rule in Timing::of(profile).inequalities() {
                 assert!(rule.holds, "{profile}: {rule:?}");
             }
@@ -281,6 +324,7 @@ mod tests {
             slack: max,
             provider_call: max,
             drift_ppm: u32::MAX,
+            detection_unit_min: max,
         };
         assert!(timing.inequalities().iter().any(|rule| !rule.holds));
         assert_eq!(timing.wait(), max);

@@ -89,7 +89,7 @@ pub struct DrillReport {
     pub description: String,
     /// The drill's outcome.
     pub verdict: DrillVerdict,
-    /// The timings: `lan` or `wan`.
+    /// The timings: `lan`, `region` or `wan`.
     pub profile: String,
     /// The session store: `redis` or `embedded`.
     pub store: Cow<'static, str>,

@@ -6,6 +6,7 @@ mod deadline;
 mod error;
 mod floor;
 mod load;
+mod loss;
 mod plot;
 mod programs;
 mod proxies;
@@ -59,6 +60,8 @@ enum Command {
     Soak(soak::SoakOptions),
     /// Simulate a year's events in one day, and measure the resources
     Year(year::YearOptions),
+    /// Simulate `region` with lost packets, and count the needless moves
+    Loss(loss::LossOptions),
     /// Run the floor of the comparison of proxies
     #[command(hide = true)]
     Floor(floor::FloorOptions),
@@ -134,6 +137,7 @@ impl Command {
             Self::Scale(options) => Some(options.expected_duration()),
             Self::Soak(options) => Some(options.expected_duration()),
             Self::Year(_) => Some(year::EXPECTED_DURATION),
+            Self::Loss(options) => Some(options.expected_duration()),
             Self::Floor(_)
             | Self::Upstream { .. }
             | Self::Echo { .. }
@@ -190,6 +194,7 @@ fn main() -> ExitCode {
         Command::Scale(options) => scale::run(&options),
         Command::Soak(options) => soak::run(&options),
         Command::Year(options) => year::run(&options),
+        Command::Loss(options) => loss::run(&options),
         Command::Upstream { addresses } => upstream::serve(&addresses).map_err(BenchError::io("upstream")),
         Command::Echo { at, connections, bytes, seconds, tls } => {
             sockets::echo(at, tls, connections, bytes, Duration::from_secs(seconds))

@@ -6,6 +6,7 @@ mod calm;
 mod checks;
 mod edges;
 mod faults;
+mod loss;
 mod managed;
 mod pending;
 mod plan;
@@ -21,6 +22,7 @@ mod world;
 mod year;
 
 pub use edges::{EdgeTimes, simulate_edges};
+pub use loss::{LossOutcome, simulate_loss};
 pub use report::{Run, SeedReport};
 pub use seeded_bug::SeededBug;
 pub use shrink::shrink;

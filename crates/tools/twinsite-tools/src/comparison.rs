@@ -52,14 +52,22 @@ pub enum System {
     /// twinsite with its default timings.
     #[serde(rename = "twinsite-wan")]
     TwinsiteWan,
+    /// twinsite with its timings for one region. Only its sites are 10 ms apart, and lose 1 % of their packets.
+    #[serde(rename = "twinsite-region")]
+    TwinsiteRegion,
     /// twinsite with its fast timings.
     #[serde(rename = "twinsite-lan")]
     TwinsiteLan,
 }
 
 impl System {
-    pub const ALL: [Self; 4] =
-        [Self::KeepalivedSecond, Self::KeepalivedTenth, Self::TwinsiteWan, Self::TwinsiteLan];
+    pub const ALL: [Self; 5] = [
+        Self::KeepalivedSecond,
+        Self::KeepalivedTenth,
+        Self::TwinsiteWan,
+        Self::TwinsiteRegion,
+        Self::TwinsiteLan,
+    ];
 
     /// Returns the system's name.
     pub fn as_str(self) -> &'static str {
@@ -67,6 +75,7 @@ impl System {
             Self::KeepalivedSecond => "keepalived-1s",
             Self::KeepalivedTenth => "keepalived-100ms",
             Self::TwinsiteWan => "twinsite-wan",
+            Self::TwinsiteRegion => "twinsite-region",
             Self::TwinsiteLan => "twinsite-lan",
         }
     }

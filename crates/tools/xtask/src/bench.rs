@@ -68,7 +68,7 @@ impl BuildProfile {
 #[derive(Subcommand)]
 enum Benchmark {
     /// Compare failover with keepalived in a lab: how long clients wait, and how long two hosts answer. Needs
-    /// root; each run of all systems takes about three minutes
+    /// root; each run of all systems takes about four minutes
     Failover(Failover),
     /// Compare the proxy's cost per request and message with other proxies, each alone on one processor
     Proxy {
@@ -103,6 +103,12 @@ enum Benchmark {
     },
     /// Measure memory and disk over a year's events, in one simulated day
     Year,
+    /// Count the needless moves of the profile `region` under packet loss, in the simulation
+    Loss {
+        /// Options for `twinsite-bench loss`; see its --help
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        options: Vec<String>,
+    },
 }
 
 /// `bench failover`.
@@ -111,7 +117,7 @@ struct Failover {
     /// Number of trials per system and cause
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
     runs: u32,
-    /// Only this system: keepalived-1s, keepalived-100ms, twinsite-wan, twinsite-lan; may be given several times
+    /// Only this system: keepalived-1s, keepalived-100ms, twinsite-wan, twinsite-region, twinsite-lan; may be given several times
     #[arg(long, value_name = "NAME")]
     system: Vec<String>,
     /// Only this cause: host-cut, killed, frozen, planned; may be given several times
@@ -173,6 +179,9 @@ pub fn measure(arguments: &BenchArguments) -> Result<(), TaskError> {
         Benchmark::Scale { options } => clusters(profile, "scale", "Clusters of growing size", options),
         Benchmark::Soak { options } => {
             clusters(profile, "soak", "Two hours with a fault each minute", options)
+        }
+        Benchmark::Loss { options } => {
+            run_benchmark(Command::new(profile.build()?.join("twinsite-bench")).arg("loss").args(options))
         }
         Benchmark::Year => {
             let mut command = Command::new(profile.build()?.join("twinsite-bench"));
@@ -258,9 +267,9 @@ fn redis(profile: BuildProfile, options: &[String]) -> Result<(), TaskError> {
 fn failover(profile: BuildProfile, arguments: &Failover) -> Result<(), TaskError> {
     lab().map_err(|why| TaskError::Failed(format!("bench failover: {why}")))?;
     require("failover", &[("keepalived", "keepalived"), ("nft", "nftables")], &[])?;
-    // There are four systems and four causes.
-    let count = |names: &[String]| if names.is_empty() { 4 } else { names.len() as u32 };
-    let expected = TRIAL_TIME * arguments.runs * count(&arguments.system) * count(&arguments.cause);
+    // There are five systems and four causes.
+    let count = |names: &[String], all| if names.is_empty() { all } else { names.len() as u32 };
+    let expected = TRIAL_TIME * arguments.runs * count(&arguments.system, 5) * count(&arguments.cause, 4);
     anstream::eprintln!("expected duration after the build: {}", about(expected));
     let twinsite = profile.build()?.join("twinsite");
     settle_disk()?;
@@ -352,7 +361,7 @@ fn table(comparison: &Comparison, machine: &str, keepalived: &str) -> String {
         text += "|\n";
     }
     text += &format!(
-        "\nBased on {} runs on {machine}; keepalived {keepalived}. Each cause lasts {} s and is then repaired. Gap: the longest time without an answer to a new connection (one every 2 ms), during the fault and then from the repair on. Two hosts: the time in which two hosts answered for the address concurrently, including the repair. Probes to each host every millisecond (at most {} ms apart) measure it. keepalived's hosts keep answering even when keepalived is dead or frozen.\n",
+        "\nBased on {} runs on {machine}; keepalived {keepalived}. Each cause lasts {} s and is then repaired. Gap: the longest time without an answer to a new connection (one every 2 ms), during the fault and then from the repair on. Two hosts: the time in which two hosts answered for the address concurrently, including the repair. Probes to each host every millisecond (at most {} ms apart) measure it. keepalived's hosts keep answering even when keepalived is dead or frozen. Only for `region`, the round trip between any two sites takes 10 ms, and 1 % of the packets are lost in each direction.\n",
         comparison.runs,
         comparison.lasts_ms as f64 / 1_000.0,
         comparison.probes_apart_max_ms,
@@ -374,6 +383,7 @@ fn in_words(name: &str) -> &str {
         "keepalived-1s" => "keepalived, 1 s",
         "keepalived-100ms" => "keepalived, 100 ms",
         "twinsite-wan" => "twinsite, wan",
+        "twinsite-region" => "twinsite, region",
         "twinsite-lan" => "twinsite, lan",
         other => other,
     }

@@ -4,6 +4,7 @@ use super::context::{Context, invalid, parsed, shortened, state};
 use super::mutation::change_requests;
 use crate::convert::specs_to_pb;
 use crate::error::{ApiError, ErrorReason};
+use crate::profiles;
 use crate::request_size::check_json_field;
 use crate::v1::maintenance_service_server::MaintenanceService;
 use crate::{hosts, v1};
@@ -151,14 +152,17 @@ impl MaintenanceService for Service {
         let mut warnings: Vec<_> = validate::warnings(&wanted).iter().map(ToString::to_string).collect();
         let asks_hosts = !request.get_ref().force && self.0.may_try_spec(&request).is_ok();
         let is_relevant = |former: &&Arc<ClusterSpec>| {
-            changes_addresses(former, &wanted)
+            may_stop_service(former, &wanted)
                 || former.upstreams != wanted.upstreams
                 || former.health != wanted.health
                 || former.nodes != wanted.nodes
         };
         let asks_hosts = asks_hosts && state.wanted_spec().as_ref().is_some_and(is_relevant);
         let checks = if asks_hosts { self.ask_hosts(&wanted).await } else { Vec::new() };
-        let unservable = hosts::unservable(&wanted, &checks);
+        let former = state.wanted_spec();
+        let unservable = former.and_then(|former| refusal_by_hosts(former, &wanted, &checks));
+        warnings
+            .extend(former.and_then(|former| profiles::warning(&former.timing(), &wanted.timing(), &checks)));
         warnings.extend(hosts::failed_probes(&wanted, &checks));
         warnings.extend(hosts::removed_ports(&state, &wanted));
         let broken_routes = hosts::broken_routes(&state, &wanted, &checks);
@@ -195,13 +199,13 @@ impl Service {
             .map_err(|error| invalid("spec_json", error))
     }
 
-    /// Asks the nodes about a change of addresses or certificates. Returns the refusal if none could serve an address.
+    /// Asks the nodes about a change of addresses, certificates or timings. Returns the refusal if none could serve or lead.
     async fn unservable(&self, wanted: &ClusterSpec) -> Option<String> {
         let former = self.0.backend.local_state().wanted_spec().cloned()?;
-        if !changes_addresses(&former, wanted) {
+        if !may_stop_service(&former, wanted) {
             return None;
         }
-        hosts::unservable(wanted, &self.ask_hosts(wanted).await)
+        refusal_by_hosts(&former, wanted, &self.ask_hosts(wanted).await)
     }
 
     async fn ask_hosts(&self, wanted: &ClusterSpec) -> Vec<v1::HostCheck> {
@@ -211,8 +215,15 @@ impl Service {
     }
 }
 
-fn changes_addresses(former: &ClusterSpec, wanted: &ClusterSpec) -> bool {
+/// Whether the change is of a kind that the hosts may refuse.
+fn may_stop_service(former: &ClusterSpec, wanted: &ClusterSpec) -> bool {
     (&former.floating_ips, &former.certificates) != (&wanted.floating_ips, &wanted.certificates)
+        || former.timing() != wanted.timing()
+}
+
+fn refusal_by_hosts(former: &ClusterSpec, wanted: &ClusterSpec, checks: &[v1::HostCheck]) -> Option<String> {
+    hosts::unservable(wanted, checks)
+        .or_else(|| profiles::refusal(&former.timing(), &wanted.timing(), checks))
 }
 
 fn spec_changes(state: &State, wanted: &ClusterSpec) -> Vec<v1::SpecChange> {

@@ -59,7 +59,8 @@ impl MembershipService for Service {
         let hosts = self.0.backend.check_hosts(request.into_inner(), wanted).await;
         let differences =
             self.0.backend.local_state().spec.as_ref().map(|spec| hosts::differences(spec, &hosts));
-        Ok(Response::new(v1::CheckHostsResponse { hosts, differences: differences.unwrap_or_default() }))
+        let (differences, profiles) = (differences.unwrap_or_default(), crate::profiles::assess(&hosts));
+        Ok(Response::new(v1::CheckHostsResponse { hosts, differences, profiles }))
     }
 
     async fn put_node(

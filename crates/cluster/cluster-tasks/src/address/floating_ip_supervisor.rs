@@ -190,6 +190,7 @@ impl<M: NodeRuntime> FloatingIpSupervisor<M> {
                 peers,
                 assigned_driver.subscribe(),
                 spec.timing(),
+                node_context.margins.clone(),
             );
             let stop = CancellationToken::new();
             let span = tracing::debug_span!("lease", ip = %ip.name);

@@ -3,6 +3,7 @@
 
 use super::owner_watches::OwnerWatch;
 use crate::leader::controller_task::ControllerHandle;
+use crate::peer::margins::Margins;
 use crate::peer::peers::PeerRpc;
 use crate::runtime::NodeRuntime;
 use crate::supervise::record_success;
@@ -70,6 +71,7 @@ pub(crate) struct LeaseTask<M: NodeRuntime, P: PeerRpc> {
     timing: Timing,
     /// Whether a reload has waited long enough after the leader learnt of its release.
     is_reload_settled: Arc<AtomicBool>,
+    margins: Margins,
 }
 
 impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
@@ -81,6 +83,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
         peers: P,
         assigned_driver: watch::Receiver<AssignedDriver>,
         timing: Timing,
+        margins: Margins,
     ) -> Self {
         Self {
             identity,
@@ -92,6 +95,7 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
             failed: None,
             timing,
             is_reload_settled: Arc::default(),
+            margins,
         }
     }
 
@@ -221,6 +225,9 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                 }
                 LeaseClientAction::SendReleased(release) => self.release(release, results.clone()),
             }
+        }
+        if let Some(delay) = holder.take_renewal_delay() {
+            self.margins.record_renewal(M::boot_now(), delay);
         }
         stop
     }

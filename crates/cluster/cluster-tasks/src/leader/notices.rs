@@ -9,6 +9,7 @@ use twinsite_model::OperationKind;
 pub(crate) fn register_metrics() {
     set_alarms(&BTreeMap::new());
     near_failovers().increment(0);
+    drop(crate::peer::margins::renewal_delay_metric());
     for kind in [
         OperationKind::Placement,
         OperationKind::Failover,

@@ -1,5 +1,6 @@
 //! Pings the other nodes, to report which of them are reachable.
 
+use super::margins::Margins;
 use super::peers::PeerRpc;
 use crate::runtime::NodeRuntime;
 use crate::supervise::record_success;
@@ -20,21 +21,28 @@ pub(crate) fn ping_interval(timing: &Timing) -> Duration {
     (timing.lease / 2).clamp(Duration::from_millis(100), Duration::from_secs(1))
 }
 
-/// Pings the other nodes periodically, so that each node knows which peers it could reach as leader.
-pub async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
+/// Pings the other nodes periodically, so that each node knows which peers it could reach as leader, and how distant the voters are.
+pub(crate) async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
     raft: Consensus<M>,
     peers: P,
     heard: Arc<Mutex<BTreeSet<NodeId>>>,
+    margins: Margins,
     stop: CancellationToken,
 ) {
     let mut last_edge = NodeId(0);
     loop {
         let every = ping_interval(&timing(&raft));
-        let others = peers.others();
+        let (others, voters) = (peers.others(), raft.status().borrow().voters().collect::<Vec<_>>());
+        margins.retain_voters(|node| voters.contains(&node));
         for node in &due(&raft.state(), raft.node(), &others, &mut last_edge) {
             let (peers, heard, node) = (peers.clone(), Arc::clone(&heard), *node);
+            let margins = voters.contains(&node).then(|| margins.clone());
             drop(M::spawn(async move {
+                let sent_at = M::boot_now();
                 let answered = peers.ping(node, every).await.is_ok();
+                if let Some(margins) = margins.filter(|_| answered) {
+                    margins.record_round_trip(node, M::boot_now().since(sent_at));
+                }
                 let mut heard = heard.lock();
                 if answered {
                     heard.insert(node);

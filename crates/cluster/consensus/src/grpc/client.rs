@@ -5,7 +5,9 @@ use super::identity::PeerIdentity;
 use super::tls::PeerTls;
 use super::{GENERATION, MESSAGE_BYTES_MAX, PIECE_BYTES_MAX};
 use crate::pb::{self, install_snapshot_request::Part, raft_service_client::RaftServiceClient};
-use crate::transport::{RaftDestination, RaftTrafficClass, SnapshotTransfer, Transport, TransportError};
+use crate::transport::{
+    ConnectionPair, RaftDestination, RaftTrafficClass, SnapshotTransfer, Transport, TransportError,
+};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +36,9 @@ pub struct GrpcTransport {
 /// State of the connection to one peer, for one traffic class.
 #[derive(Default)]
 struct Connection {
-    channel: Option<Channel>,
+    /// Only urgent messages use the second channel.
+    channels: [Option<Channel>; 2],
+    pair: ConnectionPair<Instant>,
     /// Start time of the oldest call since the last response.
     unanswered_since: Option<Instant>,
     not_before: Option<Instant>,
@@ -48,22 +52,22 @@ impl GrpcTransport {
         Self { cluster, dial: Arc::new(dial), tls, connections: Arc::default() }
     }
 
+    /// Returns a client, and the index of its channel.
     async fn client(
         &self,
         to: &RaftDestination,
         lane: RaftTrafficClass,
-    ) -> Result<RaftServiceClient<Channel>, TransportError> {
-        let known = self.connection(to, lane, Connection::usable_channel)?;
+    ) -> Result<(RaftServiceClient<Channel>, usize), TransportError> {
+        let (known, index) = self.connection(to, lane, |connection| connection.usable_channel(lane))?;
         let channel = if let Some(channel) = known {
             channel
         } else {
             let channel = self.dial(to).await?;
-            self.connection(to, lane, |connection| connection.channel = Some(channel.clone()));
+            self.connection(to, lane, |connection| connection.channels[index] = Some(channel.clone()));
             channel
         };
-        Ok(RaftServiceClient::new(channel)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX))
+        let client = RaftServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        Ok((client.max_encoding_message_size(MESSAGE_BYTES_MAX), index))
     }
 
     fn connection<R>(
@@ -95,14 +99,15 @@ impl GrpcTransport {
         &self,
         to: &RaftDestination,
         lane: RaftTrafficClass,
+        index: usize,
         result: Result<tonic::Response<R>, Status>,
     ) -> Result<R, TransportError> {
         let result = result.map(tonic::Response::into_inner).map_err(|status| error_of(&status));
         self.connection(to, lane, |connection| match &result {
             Ok(_) | Err(TransportError::Refused(_) | TransportError::OtherGeneration(_)) => {
-                *connection = connection.answered();
+                connection.answered(index);
             }
-            Err(TransportError::Unreachable(_)) => connection.failed(),
+            Err(TransportError::Unreachable(_)) => connection.failed(index),
             Err(TransportError::TimedOut) => {}
         });
         result
@@ -110,25 +115,29 @@ impl GrpcTransport {
 }
 
 impl Connection {
-    /// Returns the existing channel, if it is still usable. A cancelled call deliberately leaves `unanswered_since` set.
-    fn usable_channel(&mut self) -> Result<Option<Channel>, TransportError> {
+    /// Returns the channel for a call if it exists and is still usable, and its index. A cancelled call deliberately leaves
+    /// `unanswered_since` set.
+    fn usable_channel(&mut self, lane: RaftTrafficClass) -> Result<(Option<Channel>, usize), TransportError> {
         let now = Instant::now();
         if self.not_before.is_some_and(|not_before| now < not_before) {
             return Err(TransportError::Unreachable("waiting to reconnect".to_owned()));
         }
         let since = *self.unanswered_since.get_or_insert(now);
         if now - since > STALE_AFTER {
-            self.channel = None;
+            self.channels = [None, None];
             self.unanswered_since = Some(now);
         }
-        Ok(self.channel.clone())
+        let index = if lane == RaftTrafficClass::Urgent { self.pair.choose(now) } else { 0 };
+        Ok((self.channels[index].clone(), index))
     }
 
-    fn answered(&mut self) -> Self {
-        Self { channel: self.channel.take(), ..Self::default() }
+    fn answered(&mut self, index: usize) {
+        self.pair.record_response(index);
+        (self.unanswered_since, self.not_before, self.back_off) = (None, None, Duration::ZERO);
     }
 
-    fn failed(&mut self) {
+    fn failed(&mut self, index: usize) {
+        self.pair.record_response(index);
         self.back_off = (2 * self.back_off).clamp(BACK_OFF_FIRST, BACK_OFF_LAST);
         self.not_before = Some(Instant::now() + self.back_off);
     }
@@ -142,11 +151,11 @@ impl Transport for GrpcTransport {
         message: pb::ExchangeRequest,
         ttl: Duration,
     ) -> Result<pb::ExchangeResponse, TransportError> {
-        let mut client = self.client(to, lane).await?;
+        let (mut client, index) = self.client(to, lane).await?;
         let mut request = Request::new(message);
         // The peer may abandon a request once the caller has timed out.
         request.set_timeout(ttl);
-        self.record_result(to, lane, client.exchange(request).await)
+        self.record_result(to, lane, index, client.exchange(request).await)
     }
 
     async fn install_snapshot(
@@ -155,7 +164,7 @@ impl Transport for GrpcTransport {
         snapshot: SnapshotTransfer,
         ttl: Duration,
     ) -> Result<pb::InstallSnapshotResponse, TransportError> {
-        let mut client = self.client(to, RaftTrafficClass::Snapshot).await?;
+        let (mut client, index) = self.client(to, RaftTrafficClass::Snapshot).await?;
         let opening = Part::Opening(snapshot.opening);
         let content = snapshot.content;
         let pieces = (0..content.len()).step_by(PIECE_BYTES_MAX).map(move |offset| {
@@ -167,7 +176,7 @@ impl Transport for GrpcTransport {
             .map(|part| pb::InstallSnapshotRequest { part: Some(part) });
         let mut request = Request::new(tokio_stream::iter(parts));
         request.set_timeout(ttl);
-        self.record_result(to, RaftTrafficClass::Snapshot, client.install_snapshot(request).await)
+        self.record_result(to, RaftTrafficClass::Snapshot, index, client.install_snapshot(request).await)
     }
 }
 

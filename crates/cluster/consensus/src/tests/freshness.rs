@@ -51,7 +51,7 @@ async fn early_is_answered_and_late_is_not(cluster: &Cluster, leader: &Node) -> 
     let mut late = std::pin::pin!(leader.read_index());
     assert!(futures_util::poll!(late.as_mut()).is_pending());
     // The Raft core handles requests in order, so it has received the late read once this call returns.
-    leader.raft.with_raft_state(|_| ()).await.unwrap();
+    leader.raft().with_raft_state(|_| ()).await.unwrap();
     cluster.net.hold_answers.send_replace(false);
 
     let early = tokio::time::timeout(DEADLINE, early).await.unwrap().unwrap();

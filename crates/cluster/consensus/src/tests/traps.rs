@@ -443,7 +443,8 @@ async fn an_undecodable_committed_entry_stops_the_node() {
     let node = single(Arc::new(disk.clone())).await;
     initialise_single(&node).await;
     until_ok(async || node.propose(&proposal("fine")).await).await;
-    let write = node.raft.client_write(RaftCommand(b"\xffnot a proposal".to_vec().into()));
+    let raft = node.raft();
+    let write = raft.client_write(RaftCommand(b"\xffnot a proposal".to_vec().into()));
     let _ = tokio::time::timeout(DEADLINE, write).await.unwrap();
     let reason = node.stopped().await;
     assert!(matches!(reason, RaftStopReason::Undecodable { .. }), "{reason}");

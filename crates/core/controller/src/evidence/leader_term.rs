@@ -119,6 +119,8 @@ pub(crate) enum Subject {
     Entrances,
     /// The end of a trial.
     Trial,
+    /// The end of the leases of earlier specifications.
+    LongerLeases,
     /// The storage format.
     Format,
     /// Rooms of the embedded store.

@@ -317,6 +317,12 @@ impl LeaseManager {
         granted.map_or(self.earlier_fenced, |grant| grant.fenced.max(self.earlier_fenced))
     }
 
+    /// Returns the latest [`Self::fence_at`] of any address.
+    pub(crate) fn all_fenced_at(&self) -> BootTime {
+        let grants = self.addresses.values().filter_map(|memory| memory.grant);
+        grants.map(|grant| grant.fenced).fold(self.earlier_fenced, BootTime::max)
+    }
+
     /// Returns the time at which the owner counts as silent: all grants have expired by this leader's clock,
     /// and no renewal is pending. An owner that keeps renewing but reports no lease is not receiving the
     /// responses, and also counts as silent. `seen` is the time at which this term first saw it as the owner.

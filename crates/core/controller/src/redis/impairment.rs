@@ -25,7 +25,7 @@ fn is_disabled(rule: DisabledRule) -> bool {
 
 /// Returns the time for which a fault must last before it changes the primary.
 fn takeover_delay(view: &View<'_>) -> Duration {
-    view.timing.lease.max(Duration::from_secs(1))
+    view.timing.detection_unit().max(Duration::from_secs(1))
 }
 
 /// Returns the report of the first floating IP's owner, where the meetings are.

@@ -42,6 +42,33 @@ fn every_lease_rule_holds_and_is_needed() {
     }
 }
 
+/// Shortens the lease from 3 s to 850 ms, and lets another leader take over `after` that.
+/// Returns the times from the change and from the election until a silent owner is replaced.
+fn takeover_after_a_shorter_lease(after: Duration) -> (Duration, Duration) {
+    let mut cluster = Cluster::new(|spec| spec.profile = Profile::Wan);
+    cluster.run(Duration::from_secs(5));
+    let (owner, last_long_grant) = (cluster.owner_node(), cluster.granted_at);
+    let mut spec = cluster.core.state.spec.clone().unwrap();
+    std::sync::Arc::make_mut(&mut spec).profile = Profile::Region;
+    cluster.request(OperatorAction::Propose(Command::ApplySpec { spec })).unwrap();
+    cluster.run(after);
+    cluster.lets_go = false;
+    cluster.send(failover());
+    cluster.elect();
+    let waited = cluster.run_until("another node owns the address", |cluster| cluster.owner_node() != owner);
+    (cluster.since(last_long_grant), waited)
+}
+
+#[test]
+fn a_new_leader_waits_for_a_longer_lease_only_while_it_may_run() {
+    for after in (0..3_000).step_by(250).map(Duration::from_millis) {
+        let (since_grant, _) = takeover_after_a_shorter_lease(after);
+        assert!(since_grant >= Timing::of(Profile::Wan).wait(), "{after:?}: {since_grant:?}");
+    }
+    let (_, waited) = takeover_after_a_shorter_lease(Duration::from_secs(5));
+    assert!(waited < Duration::from_secs(1), "{waited:?}");
+}
+
 /// A settled cluster and its owner.
 fn cluster() -> (Cluster, Owner) {
     let mut cluster = Cluster::new(|spec| spec.timing.drift_ppm = Some(100_000));
@@ -153,6 +180,20 @@ fn holder() -> (LeaseClient, Token) {
     holder.step(at(0), LeaseClientInput::State { owner: Some(owner) });
     holder.step(at(100), LeaseClientInput::Granted { token, seq: 1, lease: Duration::from_millis(300) });
     (holder, token)
+}
+
+#[test]
+fn a_lost_renewal_counts_as_a_delay_and_an_election_does_not() {
+    let (mut holder, token) = holder();
+    let grant = |holder: &mut LeaseClient, now, seq| {
+        holder.step(at(now), LeaseClientInput::Granted { token, seq, lease: Duration::from_millis(300) });
+        holder.take_renewal_delay()
+    };
+    // Renewal 2 was due at 25 ms, and is lost.
+    holder.step(at(125), LeaseClientInput::Tick);
+    assert_eq!(grant(&mut holder, 135, 3), Some(Duration::from_millis(110)));
+    holder.step(at(290), LeaseClientInput::NewLeader);
+    assert_eq!(grant(&mut holder, 300, 4), None);
 }
 
 fn lease_counts_from_the_request() -> bool {

@@ -153,6 +153,17 @@ impl State {
         (addresses != wanted.floating_ips).then_some(addresses)
     }
 
+    pub(super) fn forget_longer_leases(&mut self, spec_changed: Revision) -> (Effect, Vec<Event>) {
+        let spec = self.spec.as_ref().filter(|_| self.spec_changed() == spec_changed);
+        match spec.map(|spec| LeaseBound::of(&spec.timing())) {
+            Some(bound) if bound != self.lease_bound() => {
+                self.longest = bound;
+                (Effect::Done, Vec::new())
+            }
+            _ => (Effect::Unchanged, Vec::new()),
+        }
+    }
+
     /// Makes every node a candidate again for every address.
     pub(super) fn forget_failed_owners(&mut self) {
         for (name, _) in

@@ -127,6 +127,9 @@ pub(super) fn write(command: &Command) -> Wire {
         Command::EndTrial { trial, failure } => {
             Wire::EndTrial(wire::EndTrial { trial: trial.0, failure: failure.clone() })
         }
+        Command::ForgetLongerLeases { spec_changed } => {
+            Wire::ForgetLongerLeases(wire::ForgetLongerLeases { spec_changed: spec_changed.0 })
+        }
         Command::ResetBreaker => Wire::ResetBreaker(wire::ResetBreaker {}),
         Command::RaiseGeneration { generation, statement } => Wire::RaiseGeneration(wire::RaiseGeneration {
             generation: generation.0,
@@ -274,6 +277,7 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
         }
         Wire::OpenEntrance(c) => Command::OpenEntrance { ip: read_name(c.ip, "ip")?, why: c.why },
         Wire::EndTrial(c) => Command::EndTrial { trial: Revision(c.trial), failure: c.failure },
+        Wire::ForgetLongerLeases(c) => Command::ForgetLongerLeases { spec_changed: Revision(c.spec_changed) },
         Wire::ResetBreaker(wire::ResetBreaker {}) => Command::ResetBreaker,
         Wire::RaiseGeneration(c) => {
             Command::RaiseGeneration { generation: Generation(c.generation), statement: c.statement }

@@ -159,9 +159,10 @@ fn spec_with_tcp_route() -> crate::ClusterSpec {
     crate::spec::stored_from_toml(&text).unwrap()
 }
 
-/// The commands for outages, trials, second entrances and TCP routes.
-pub(crate) fn commands_of_format_17() -> [(&'static str, Command); 7] {
+/// The commands for outages, trials, second entrances, TCP routes and the profile `region`.
+pub(crate) fn commands_of_format_17() -> [(&'static str, Command); 9] {
     let failure = Some("no upstream is healthy".to_owned());
+    let region = crate::ClusterSpec { profile: crate::Profile::Region, ..spec() };
     let (ip, why) = (spec().floating_ips[0].name.clone(), "maintenance".to_owned());
     [
         ("record-outages", Command::RecordOutages { outages: outages() }),
@@ -169,6 +170,8 @@ pub(crate) fn commands_of_format_17() -> [(&'static str, Command); 7] {
         ("close-entrance", Command::CloseEntrance { ip: ip.clone(), why: why.clone(), is_manual: true }),
         ("apply-entrance", Command::ApplySpec { spec: Arc::new(spec_with_entrance()) }),
         ("apply-tcp-route", Command::ApplySpec { spec: Arc::new(spec_with_tcp_route()) }),
+        ("apply-region", Command::ApplySpec { spec: Arc::new(region) }),
+        ("forget-longer-leases", Command::ForgetLongerLeases { spec_changed: Revision(40) }),
         ("open-entrance", Command::OpenEntrance { ip, why }),
         ("end-trial", Command::EndTrial { trial: Revision(40), failure }),
     ]

@@ -131,7 +131,7 @@ impl SpecDraft {
              # After the first start, run `twinsite apply {0}/cluster.toml`.\n\
              version = 1\n\
              cluster = \"{0}\"\n\
-             profile = \"{1}\"          # \"lan\" if the sites are about a millisecond apart\n",
+             profile = \"{1}\"          # `twinsite check --timing` says when a shorter one fits\n",
             self.cluster, self.profile,
         );
         // Writing to memory cannot fail.

@@ -158,7 +158,8 @@ pub struct ReloadArguments {
   twinsite check --config node.toml
   twinsite check --config node.toml --network      once the other nodes are running
   twinsite check --all                             from any machine, for the hosts of a running cluster
-  twinsite check --timing --profile wan")]
+  twinsite check --timing                          the profiles that a running cluster can bear
+  twinsite check --timing --profile region")]
 pub struct CheckArguments {
     /// Node configuration file to check
     #[arg(long, value_name = "FILE")]
@@ -166,10 +167,10 @@ pub struct CheckArguments {
     /// Also connect to every remote port that this host needs: other nodes, meeting instances, the session store
     #[arg(long, requires = "config")]
     pub network: bool,
-    /// Print every timing inequality with its values
+    /// Print every timing inequality with its values, and the profiles that the cluster's measurements allow
     #[arg(long)]
     pub timing: bool,
-    /// Timing profile to check when --config is not given: lan or wan
+    /// Timing profile to check when --config is not given: lan, region or wan
     #[arg(long, default_value = "wan")]
     pub profile: String,
     /// Ask all running nodes about their hosts, and list the differences between them
@@ -249,6 +250,8 @@ pub struct DemoArguments {
 pub enum ProfileArgument {
     /// Fast recovery, for sites about a millisecond apart
     Lan,
+    /// A lease below one second, for sites up to about 20 ms apart
+    Region,
     /// Longer timeouts, for sites on a wide-area network
     Wan,
 }
@@ -257,6 +260,7 @@ impl From<ProfileArgument> for twinsite_model::Profile {
     fn from(profile: ProfileArgument) -> Self {
         match profile {
             ProfileArgument::Lan => Self::Lan,
+            ProfileArgument::Region => Self::Region,
             ProfileArgument::Wan => Self::Wan,
         }
     }

@@ -4,6 +4,7 @@ mod files;
 mod findings;
 mod host;
 mod hosts;
+mod margins;
 mod network;
 mod redis;
 mod user;
@@ -12,6 +13,7 @@ use super::arguments::CheckArguments;
 use super::connect::at_cluster;
 use crate::error::{CliError, Exit};
 use findings::Findings;
+use margins::Measurements;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -99,6 +101,7 @@ fn show(
 ) -> Result<Exit, CliError> {
     let rules = timing.inequalities();
     let holds = problems.is_empty() && rules.iter().all(|rule| rule.holds);
+    let measured = arguments.timing.then(|| Measurements::fetch(&arguments.client));
     if arguments.client.json {
         let rules: Vec<_> = rules.iter().map(to_json).collect();
         let wait_ms = timing.wait().as_secs_f64() * 1e3;
@@ -108,7 +111,8 @@ fn show(
             "round_trip_max_ms": round_trip_max_ms, "timing": rules,
             "takeover_limit_ms": timing.takeover_limit().as_secs_f64() * 1e3,
             "detection_time_ms": timing.detection_time().as_secs_f64() * 1e3,
-            "attempt_limit_ms": timing.attempt_limit().as_secs_f64() * 1e3
+            "attempt_limit_ms": timing.attempt_limit().as_secs_f64() * 1e3,
+            "measured": measured.and_then(Result::ok).map(|measured| measured.to_json())
         }))?;
     } else {
         if let Some((loaded, fits)) = of {
@@ -131,6 +135,13 @@ fn show(
         }
         if arguments.timing || rules.iter().any(|rule| !rule.holds) {
             print_timing(timing, &rules)?;
+        }
+        match measured {
+            Some(Ok(measured)) => crate::output::line(&format!("\n{}", measured.text()))?,
+            Some(Err(error)) => {
+                crate::output::line(&format!("\nNo measurements of a running cluster: {error}"))?;
+            }
+            None => {}
         }
     }
     Ok(if holds { Exit::Done } else { Exit::Refused })
@@ -247,11 +258,8 @@ fn acme_problems(loaded: &HostConfig) -> Vec<String> {
 }
 
 fn profile(name: &str) -> Result<Profile, CliError> {
-    match name {
-        "lan" => Ok(Profile::Lan),
-        "wan" => Ok(Profile::Wan),
-        other => Err(CliError::Usage(format!("--profile `{other}`: write lan or wan"))),
-    }
+    let named = Profile::ALL.into_iter().find(|profile| profile.to_string() == name);
+    named.ok_or_else(|| CliError::Usage(format!("--profile `{name}`: write lan, region or wan")))
 }
 
 fn print_timing(timing: &Timing, rules: &[Inequality]) -> Result<(), CliError> {

@@ -23,8 +23,8 @@ use twinsite_api::ApiError;
 use twinsite_cluster_tasks::{
     ConnectionSync, PermitGrant, ReleaseAck, ReportAck, SyncMessage, urgent_runtime,
 };
-use twinsite_consensus::LogIndex;
 use twinsite_consensus::grpc::{PeerIdentity, PeerTls};
+use twinsite_consensus::{ConnectionPair, LogIndex};
 use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
 use twinsite_model::dial::DialMap;
 use twinsite_model::{
@@ -46,7 +46,7 @@ type ServiceClient = NodeServiceClient<InterceptedService<Channel, CallerHeader>
 /// Traffic class. Each class has its own connection, so that neither waits for the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum CallPriority {
-    /// Calls that a lease depends on. Pings keep this connection open.
+    /// Calls that a lease depends on. Pings keep this connection open. When it stalls, they change to a second one.
     Urgent,
     /// All other calls.
     Ordinary,
@@ -55,7 +55,9 @@ pub(super) enum CallPriority {
 /// The connection to one node for one traffic class.
 #[derive(Default)]
 struct Connection {
-    channel: Option<Channel>,
+    /// Only urgent calls use the second channel.
+    channels: [Option<Channel>; 2],
+    pair: ConnectionPair<Instant>,
     /// Start of the current run of unanswered calls.
     unanswered_since: Option<Instant>,
     /// Duration of the last answered ping.
@@ -314,7 +316,8 @@ impl PeerClient {
         call: impl AsyncFnOnce(ServiceClient) -> Result<Response<R>, Status>,
     ) -> Result<R, PeerError> {
         let header = CallerHeader(self.0.raft.get().map(|raft| raft.header(to)));
-        let client = NodeServiceClient::with_interceptor(self.channel(to, lane)?, header);
+        let (channel, index) = self.channel(to, lane)?;
+        let client = NodeServiceClient::with_interceptor(channel, header);
         let result = match tokio::time::timeout(timeout, call(client)).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status))
@@ -334,6 +337,7 @@ impl PeerClient {
         // automatically. Only a timeout leaves it.
         if let Some(connection) = self.connections().get_mut(&(to, lane)) {
             connection.unanswered_since = None;
+            connection.pair.record_response(index);
         }
         result
     }
@@ -342,12 +346,15 @@ impl PeerClient {
         self.0.connections.lock()
     }
 
-    fn channel(&self, to: NodeId, lane: CallPriority) -> Result<Channel, PeerError> {
+    /// Returns the channel for a call, and its index.
+    fn channel(&self, to: NodeId, lane: CallPriority) -> Result<(Channel, usize), PeerError> {
         let address = self.0.addresses.load().get(&to).copied().ok_or(PeerError::Unknown(to))?;
         let mut connections = self.connections();
         let connection = connections.entry((to, lane)).or_default();
-        if let Some(channel) = connection.channel_for_call(Instant::now()) {
-            return Ok(channel);
+        let now = Instant::now();
+        let index = if lane == CallPriority::Urgent { connection.pair.choose(now) } else { 0 };
+        if let Some(channel) = connection.channel_for_call(now, index) {
+            return Ok((channel, index));
         }
         // Accept only the expected node's certificate, regardless of which process listens at the address.
         let expected = PeerIdentity { cluster: self.0.cluster.clone(), node: to };
@@ -356,8 +363,8 @@ impl PeerClient {
         let _entered = runtime.enter();
         let channel = self.0.tls.load().channel(self.0.dial.resolve(address), expected);
         let channel = channel.map_err(|error| PeerError::Refused { node: to, why: error.to_string() })?;
-        connection.channel = Some(channel.clone());
-        Ok(channel)
+        connection.channels[index] = Some(channel.clone());
+        Ok((channel, index))
     }
 }
 
@@ -479,13 +486,13 @@ impl ConnectionSync for PeerClient {
 
 impl Connection {
     /// Returns the channel, unless it is missing or stale. A caller that gives up leaves `unanswered_since` set.
-    fn channel_for_call(&mut self, now: Instant) -> Option<Channel> {
+    fn channel_for_call(&mut self, now: Instant, index: usize) -> Option<Channel> {
         let since = *self.unanswered_since.get_or_insert(now);
         if now - since > STALE_AFTER {
-            self.channel = None;
+            self.channels = [None, None];
             self.unanswered_since = Some(now);
         }
-        self.channel.clone()
+        self.channels[index].clone()
     }
 }
 
@@ -500,19 +507,19 @@ mod tests {
     #[tokio::test]
     async fn only_prolonged_silence_replaces_a_connection() {
         let channel = tonic::transport::Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
-        let mut connection = Connection { channel: Some(channel), ..Connection::default() };
+        let mut connection = Connection { channels: [Some(channel), None], ..Connection::default() };
         let began = Instant::now();
         for millis in [0, 20, 100, 500] {
             let at = began + Duration::from_millis(millis);
             assert!(
-                connection.channel_for_call(at).is_some(),
+                connection.channel_for_call(at, 0).is_some(),
                 "calls that are abandoned early prove no fault: {millis} ms"
             );
         }
         connection.unanswered_since = None; // one call got a response
         let later = began + Duration::from_secs(3_600);
-        assert!(connection.channel_for_call(later).is_some(), "no call was made meanwhile");
-        assert!(connection.channel_for_call(later + STALE_AFTER).is_some());
-        assert!(connection.channel_for_call(later + STALE_AFTER + Duration::from_millis(1)).is_none());
+        assert!(connection.channel_for_call(later, 0).is_some(), "no call was made meanwhile");
+        assert!(connection.channel_for_call(later + STALE_AFTER, 0).is_some());
+        assert!(connection.channel_for_call(later + STALE_AFTER + Duration::from_millis(1), 0).is_none());
     }
 }

@@ -78,6 +78,7 @@ exercises![
     "peer-black-hole",
     "public-loss",
     "light-loss-everywhere",
+    "region-lossy",
     "upstreams-unreachable",
     "resolver-silent",
     "standby-no-route",

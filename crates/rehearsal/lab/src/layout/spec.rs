@@ -20,7 +20,7 @@ impl Layout {
         let ms = |ms| HumanDuration(Duration::from_millis(ms));
         let health = match self.profile {
             Profile::Lan => HealthSpec { interval: ms(250), timeout: ms(400), ..HealthSpec::default() },
-            Profile::Wan => HealthSpec::default(),
+            Profile::Region | Profile::Wan => HealthSpec::default(),
         };
         let store = match self.store {
             StoreChoice::Embedded => SessionStoreKind::Embedded,

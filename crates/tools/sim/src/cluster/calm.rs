@@ -13,9 +13,13 @@ use twinsite_model::{ClusterSpec, NodeId, Profile};
 
 impl SimulationRun {
     /// Starts a cluster with one floating IP and the profile `wan`. The checks that keep a history are off.
-    pub(super) fn calm(run: &Run, mut spec: ClusterSpec) -> Self {
+    pub(super) fn calm(run: &Run, spec: ClusterSpec) -> Self {
+        Self::calm_with(Profile::Wan, run, spec)
+    }
+
+    pub(super) fn calm_with(profile: Profile, run: &Run, mut spec: ClusterSpec) -> Self {
         spec.floating_ips.truncate(1);
-        spec.profile = Profile::Wan;
+        spec.profile = profile;
         let mut cluster = Self::begin_with(run, |plan| {
             *plan = Plan { spec: Arc::new(spec), ..plan.clone() }.without_random_failures();
             (plan.managed, plan.rooms.redis, plan.drift_ppm, plan.snapshot_after) = (None, false, 0, 1_000);

@@ -111,6 +111,8 @@ pub(super) struct Plan {
     /// Maximum time for a guardian to notice a process exit.
     pub(super) noticed_within: Duration,
     pub(super) rooms: RoomsPlan,
+    /// Whether operators change between `wan` and `region`. The checks then allow the times of `wan`.
+    pub(super) changes_profile: bool,
     /// Parameters of the managed Redis, if the run has one.
     pub(super) managed: Option<ManagedPlan>,
 }
@@ -200,6 +202,7 @@ impl Plan {
                 Format::NEWEST
             },
             rooms,
+            changes_profile: false,
             managed,
         };
         PartialFailure::add_to(&mut plan, &mut apart);
@@ -216,6 +219,24 @@ impl Plan {
         (self.behaviour, self.operator_requests, self.format) = (ProviderBehaviour::CALM, 0, Format::NEWEST);
         self.older_reporters = 0;
         self
+    }
+
+    /// Puts the sites up to 20 ms apart. A third of these runs begins with `wan`, and changes its profile.
+    pub(super) fn place_in_one_region(&mut self, random: &mut fastrand::Rng) {
+        self.changes_profile = self.lasting.is_none() && random.u32(..3) == 0;
+        let spec = Arc::make_mut(&mut self.spec);
+        spec.profile = if self.changes_profile { Profile::Wan } else { Profile::Region };
+        let delay_min = random.u64(MS..=10 * MS);
+        if let Some(call) = &mut spec.timing.provider_call {
+            call.0 += Duration::from_nanos(6 * delay_min);
+        }
+        let jitter = (self.network_conditions.delay_max - self.network_conditions.delay_min).min(15 * MS);
+        self.network_conditions =
+            NetworkConditions { delay_min, delay_max: delay_min + jitter, ..self.network_conditions };
+        self.format = Format::NEWEST;
+        if self.changes_profile {
+            self.operator_requests = self.operator_requests.max(3);
+        }
     }
 
     /// Gives the addresses a probe target, if the run needs one and its nodes can read that.
@@ -341,7 +362,7 @@ impl Plan {
     pub(super) fn convergence_timeout(&self) -> TrueTime {
         match self.spec.profile {
             Profile::Lan => 10_000 * MS,
-            Profile::Wan => 30_000 * MS,
+            Profile::Region | Profile::Wan => 30_000 * MS,
         }
     }
 
@@ -476,6 +497,7 @@ impl Plan {
                 keep_interval: ms(2_000),
                 visit_every: ms(500),
             },
+            changes_profile: false,
             managed: None,
         }
     }

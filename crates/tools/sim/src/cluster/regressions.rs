@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_consensus::RaftStatus;
 use twinsite_controller::{OperatorAction, Severity};
-use twinsite_model::Command;
 use twinsite_model::spec::{ProviderKind, ServerName};
+use twinsite_model::{Command, Profile, Timing};
 
 /// Starts the nodes, injects the faults, and requires that the cluster converges without breaking a rule.
 fn check(plan: Plan, inject_faults: impl FnOnce(&mut SimulationRun)) {
@@ -100,6 +100,51 @@ fn the_reported_loss_holds_in_a_slow_network() {
         assert_eq!(state.redis.primary.as_ref().unwrap().node, cluster.nodes[replica].id);
         let loss = state.redis.moves.back().unwrap().loss.unwrap();
         assert!(loss.last.is_some(), "an unbounded loss would excuse every write");
+    });
+}
+
+/// Neither change interrupts the owner. After the first, a host that fails together with the leader is replaced quickly.
+#[test]
+fn a_running_cluster_changes_its_profile_in_both_directions() {
+    let mut plan = Plan::fixed(&[1, 2, 3, 4, 5]);
+    Arc::make_mut(&mut plan.spec).profile = Profile::Wan;
+    (plan.network_conditions.delay_min, plan.network_conditions.delay_max) = (5 * MS, 6 * MS);
+    check(plan, |cluster| {
+        let owner = cluster.wait_for_service(20_000 * MS);
+        for profile in [Profile::Region, Profile::Wan, Profile::Region] {
+            let interruptions = cluster.addresses.taken_over;
+            cluster.change_profile(0);
+            cluster.run_with_requests(Executor::now() + 8_000 * MS);
+            assert!(cluster.nodes.iter().all(|node| node.raft().unwrap().timing() == Timing::of(profile)));
+            assert_eq!(cluster.addresses.taken_over, interruptions);
+        }
+        let leader = cluster.some_leader().unwrap().0.node();
+        for lost in [leader, cluster.nodes[owner].id] {
+            for other in &cluster.nodes {
+                cluster.net.cut(lost, other.id, true);
+                cluster.net.cut(other.id, lost, true);
+            }
+        }
+        let former = cluster.answering();
+        cluster.wait_for("another owner", 1_500 * MS, |cluster| {
+            cluster.answering().is_some_and(|it| Some(it) != former)
+        });
+    });
+}
+
+/// With the heartbeat of `region`, these nodes could elect no leader that takes the change back.
+#[test]
+fn a_profile_for_a_shorter_distance_can_be_undone() {
+    let mut plan = Plan::fixed(&[1, 3, 5]);
+    Arc::make_mut(&mut plan.spec).profile = Profile::Wan;
+    (plan.network_conditions.delay_min, plan.network_conditions.delay_max) = (60 * MS, 61 * MS);
+    check(plan, |cluster| {
+        cluster.wait_for_service(30_000 * MS);
+        for profile in [Profile::Region, Profile::Wan] {
+            cluster.change_profile(0);
+            cluster.run_with_requests(Executor::now() + 10_000 * MS);
+            assert_eq!(cluster.leader_state().unwrap().spec.as_ref().unwrap().profile, profile);
+        }
     });
 }
 

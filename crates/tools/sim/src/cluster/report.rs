@@ -5,7 +5,7 @@ use crate::violation::Violation;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// All event counters. Each must be non-zero over two hundred seeds.
-pub(super) const COUNTED: [&str; 138] = [
+pub(super) const COUNTED: [&str; 139] = [
     "entrances that closed in a cut",
     "entrances that opened after a repair",
     "entrances that opened when the first was lost",
@@ -72,6 +72,7 @@ pub(super) const COUNTED: [&str; 138] = [
     "batches lost in a crash",
     "bridges",
     "calls at the provider",
+    "changes of the profile",
     "calls while another task worked",
     "clocks that changed",
     "commands acknowledged",

@@ -39,6 +39,8 @@ use twinsite_model::{CertificateSerial, Format, Generation, NodeId, ProviderCall
 
 /// Duration of the fault phase.
 const STORMY: TrueTime = 20_000 * MS;
+/// A seed with this remainder of a division by five has the profile `region`.
+const REGION_SEED: u64 = 3;
 
 pub(super) struct SimulationRun {
     pub(super) executor: Executor,
@@ -97,6 +99,9 @@ impl SimulationRun {
         let executor = Executor::new(run.seed);
         let mut random = Executor::random();
         let mut plan = Plan::draw_for(mistake, &mut random);
+        if mistake.is_none() && run.seed % 5 == REGION_SEED {
+            plan.place_in_one_region(&mut fastrand::Rng::with_seed(run.seed.rotate_left(31)));
+        }
         adjust(&mut plan);
         plan.add_probe_target();
         plan.disk.lies = mistake == Some(SeededBug::AcknowledgeBeforeSync);

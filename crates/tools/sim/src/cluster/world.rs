@@ -19,3 +19,4 @@ pub(crate) mod provider;
 mod proxy;
 pub(crate) mod relay;
 pub(crate) mod rooms;
+pub(super) mod streams;

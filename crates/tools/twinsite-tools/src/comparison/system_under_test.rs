@@ -9,11 +9,13 @@ use tokio::time::sleep;
 use twinsite_drill::cluster_api::ClusterApi;
 use twinsite_drill::process_name::ProcessName;
 use twinsite_drill::scenario::LeaderRequirement;
+use twinsite_drill::scenario::network_fault::LossPercent;
 use twinsite_drill::scenario::topology::StoreChoice;
 use twinsite_lab::engine::{self, DrillBackend};
 use twinsite_lab::lab::LabNetwork;
 use twinsite_lab::layout::Layout;
 use twinsite_lab::process::{Cluster, ClusterOptions, Launcher};
+use twinsite_lab::wan::LinkShape;
 use twinsite_model::{NodeName, Profile};
 
 /// Timeout for a system to become ready.
@@ -60,6 +62,7 @@ pub(super) async fn start(
         System::KeepalivedSecond => return keepalived(Duration::from_secs(1)),
         System::KeepalivedTenth => return keepalived(Duration::from_millis(100)),
         System::TwinsiteWan => Profile::Wan,
+        System::TwinsiteRegion => Profile::Region,
         System::TwinsiteLan => Profile::Lan,
     };
     let options = ClusterOptions {
@@ -72,7 +75,24 @@ pub(super) async fn start(
     };
     let cluster = Cluster::start(options, &mut |_| ()).await?;
     let api = connect(&cluster)?;
+    if profile == Profile::Region {
+        let loss = LossPercent::try_from(1).unwrap_or_default();
+        shape_all_links(
+            &cluster,
+            LinkShape { delay: Duration::from_millis(5), loss, ..LinkShape::default() },
+        )?;
+    }
     Ok(Box::new(TwinsiteSystem { cluster, api }))
+}
+
+fn shape_all_links(cluster: &Cluster, shape: LinkShape) -> Result<(), CompareError> {
+    let sites = &cluster.layout().sites;
+    for from in sites {
+        for to in sites.iter().filter(|to| *to != from) {
+            cluster.set_link(from, to, shape)?;
+        }
+    }
+    Ok(())
 }
 
 struct KeepalivedSystem {
@@ -178,6 +198,8 @@ impl SystemUnderTest for TwinsiteSystem {
     }
 
     fn end(self: Box<Self>) -> BoxFuture<'static, ()> {
+        // The next system uses the same lab. These links exist, because they were shaped before.
+        drop(shape_all_links(&self.cluster, LinkShape::default()));
         Box::pin(self.cluster.stop())
     }
 }

@@ -136,11 +136,16 @@ fn capabilities() -> Vec<String> {
         .collect()
 }
 
+/// Whether this host runs under a hypervisor, as far as its processor says so.
+pub fn is_virtual_machine() -> bool {
+    let processors = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let flags = processors.lines().find(|line| line.starts_with("flags")).unwrap_or_default();
+    flags.split_whitespace().any(|flag| flag == "hypervisor")
+}
+
 /// Warns about a virtual machine: a paused guest's clocks may stop, and the lease deadline with them.
 fn virtual_machine() -> Option<String> {
-    let processors = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let flags = processors.lines().find(|line| line.starts_with("flags"))?;
-    if !flags.split_whitespace().any(|flag| flag == "hypervisor") {
+    if !is_virtual_machine() {
         return None;
     }
     let clock = if Path::new("/dev/ptp0").exists() {

@@ -79,6 +79,7 @@ impl LeaseFixture {
             NoPeers,
             assigned_driver.subscribe(),
             Timing::of(Profile::Lan),
+            Margins::default(),
         );
         let owners = crate::address::owner_watches::OwnerWatches::default();
         tokio::spawn(owners.clone().run(lead.raft.clone()));

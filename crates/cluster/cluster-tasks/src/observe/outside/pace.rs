@@ -26,16 +26,16 @@ pub(super) struct ProbePace {
 
 impl ProbePace {
     pub(super) fn of(spec: &ClusterSpec) -> Self {
-        let pace = Self::of_lease(spec.timing().lease);
+        let pace = Self::of_unit(spec.timing().detection_unit());
         // Only a regular probe notices that a provider has completed a route, so routed addresses keep the full pace.
         let has_routed = spec.floating_ips.iter().any(|ip| ip.provider.needs_calls());
         if has_routed { pace } else { pace.shared_by(spec.floating_ips.len()) }
     }
 
-    /// Returns the timing for a lease.
-    fn of_lease(lease: Duration) -> Self {
-        let interval = (lease / 4).clamp(Duration::from_millis(50), Duration::from_secs(1));
-        let timeout = (lease / 2).clamp(Duration::from_millis(150), Duration::from_secs(1));
+    /// Returns the timing for a detection unit.
+    fn of_unit(unit: Duration) -> Self {
+        let interval = (unit / 4).clamp(Duration::from_millis(50), Duration::from_secs(1));
+        let timeout = (unit / 2).clamp(Duration::from_millis(150), Duration::from_secs(1));
         let (move_delay, gap) = (Duration::ZERO, Duration::ZERO);
         Self { interval, silent_interval: interval / SILENCE_FACTOR, move_delay, gap, timeout }
     }
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn many_addresses_lengthen_only_the_interval_of_responding_ones() {
-        let pace = ProbePace::of_lease(Duration::from_secs(3));
+        let pace = ProbePace::of_unit(Duration::from_secs(3));
         assert_eq!(pace.shared_by(1), pace);
         assert_eq!(pace.shared_by(37).interval, pace.interval);
         let (interval, move_delay) = (Duration::from_secs(2), Duration::from_millis(495));

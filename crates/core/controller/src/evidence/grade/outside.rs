@@ -367,7 +367,7 @@ impl<'a> Outside<'a> {
     fn has_new_client(&self, probe: Probe, through_router: bool) -> bool {
         let (Probe::Port(port), Some((_, seen))) = (probe, self.holder) else { return false };
         let clients = if through_router { &seen.last_routed_clients } else { &seen.last_clients };
-        clients.get(&port).is_some_and(|age| *age < self.view.timing.lease.min(CONNECTION_PROVES))
+        clients.get(&port).is_some_and(|age| *age < self.view.timing.detection_unit().min(CONNECTION_PROVES))
     }
 
     fn has_traffic(&self, probe: Probe, within: Duration) -> bool {

@@ -126,6 +126,22 @@ fn only_a_recovery_removes_the_last_possible_owner() {
 }
 
 #[test]
+fn longer_leases_are_forgotten_only_under_the_specification_that_the_leader_saw() {
+    let mut cluster = Cluster::new();
+    cluster.state.format = crate::Format::NEWEST;
+    let set_lease = |cluster: &mut Cluster, ms| {
+        let lease = Some(HumanDuration(Duration::from_millis(ms)));
+        cluster.done(changed(cluster, |spec| spec.timing.lease = lease));
+        Command::ForgetLongerLeases { spec_changed: cluster.state.spec_changed() }
+    };
+    let [_, outdated, _, current] = [5_000, 400, 4_000, 400].map(|ms| set_lease(&mut cluster, ms));
+    assert_eq!(cluster.propose(outdated).result, Ok(Effect::Unchanged));
+    assert_eq!(cluster.state.lease_bound().lease, Duration::from_secs(5));
+    assert_eq!(cluster.propose(current).result, Ok(Effect::Done));
+    assert_eq!(cluster.state.lease_bound().lease, Duration::from_millis(400));
+}
+
+#[test]
 fn the_longest_lease_outlives_the_specification_that_had_it() {
     let mut cluster = Cluster::new();
     let lease =

@@ -7,6 +7,7 @@ use crate::bootstrap::{
     SpecDraft, accept, keep_copy, mode_of, write_atomically,
 };
 use crate::client_file::ClientFile;
+use crate::commands::arguments::ProfileArgument;
 use crate::commands::arguments::duration;
 use crate::commands::connect::client_file;
 use crate::error::{CliError, Exit};
@@ -19,7 +20,7 @@ use std::path::{Path, PathBuf};
 use twinsite_diagnostics::shell_path;
 use twinsite_model::acme::HostNames;
 use twinsite_model::spec::{ClusterSpec, HumanDuration, ProviderKind, ServerName, validate};
-use twinsite_model::{ClusterName, InterfaceName, NodeName, PersonName, Principal, Profile};
+use twinsite_model::{ClusterName, InterfaceName, NodeName, PersonName, Principal};
 use twinsite_node_config::config::{parse_cluster, read_cluster_text, read_stored_cluster};
 
 /// Default port on which an invitation listens.
@@ -88,9 +89,9 @@ pub struct InitArguments {
     /// Redis that stores room placement [default: the cluster's replicated state]
     #[arg(long, value_name = "URL")]
     pub redis: Option<String>,
-    /// Timing profile: `lan` if the sites are about a millisecond apart
-    #[arg(long, value_enum, default_value_t = InitProfileArgument::Wan)]
-    pub profile: InitProfileArgument,
+    /// Timing profile, by the distance between the sites
+    #[arg(long, value_enum, default_value_t = ProfileArgument::Wan)]
+    pub profile: ProfileArgument,
     /// Use an existing specification instead of the options above
     #[arg(long, value_name = "FILE", conflicts_with_all = ["sites", "witness", "instances", "announced", "floating_ip", "servers", "redis", "https", "service", "second_address", "turn"])]
     pub spec: Option<PathBuf>,
@@ -113,15 +114,6 @@ pub enum ProviderArgument {
     HetznerRobot,
     /// Your own program changes the routing
     Exec,
-}
-
-/// Timing profile, chosen by the latency between the sites.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum InitProfileArgument {
-    /// Sites about a millisecond apart
-    Lan,
-    /// Sites further apart
-    Wan,
 }
 
 /// `invite`.
@@ -242,10 +234,7 @@ fn draft(arguments: &InitArguments) -> SpecDraft {
     });
     SpecDraft {
         cluster: arguments.cluster.clone(),
-        profile: match arguments.profile {
-            InitProfileArgument::Lan => Profile::Lan,
-            InitProfileArgument::Wan => Profile::Wan,
-        },
+        profile: arguments.profile.into(),
         sites: arguments.sites.clone(),
         witness: arguments.witness.clone(),
         instances: arguments.instances.clone(),

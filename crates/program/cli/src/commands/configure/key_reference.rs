@@ -91,7 +91,7 @@ fn profile_defaults(key: &str) -> String {
         };
         format!("{profile}: `\"{}\"`", HumanDuration(duration))
     };
-    [Profile::Wan, Profile::Lan].map(value).join(", ")
+    [Profile::Wan, Profile::Region, Profile::Lan].map(value).join(", ")
 }
 
 fn tables(schema: &Value) -> Vec<KeyTable> {
@@ -160,7 +160,7 @@ mod tests {
             "| `failovers_max` | `2` |",
             "| `retry_percent` | `20` |",
             "| `eject_for` | `\"5s\"` |",
-            "| `lease` | wan: `\"3s\"`, lan: `\"300ms\"` |",
+            "| `lease` | wan: `\"3s\"`, region: `\"850ms\"`, lan: `\"300ms\"` |",
             "| `provider` | required |",
             "`\"ip_hash\"`: ",
         ] {

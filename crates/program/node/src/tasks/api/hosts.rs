@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 use twinsite_api::{Client, v1};
-use twinsite_floating_ip::{HostListener, HostListeners, obstacle};
+use twinsite_floating_ip::{HostListener, HostListeners, boot_now, is_virtual_machine, obstacle};
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{ClusterSpec, NodeId};
 use twinsite_node_config::config::{NodeConfig, read_node};
@@ -143,7 +143,24 @@ fn inspect(
         faults: unable.chain(shared.node.faults.all().into_values()).collect(),
         obstacles: later.into_iter().collect(),
         bootstrap: config.bootstrap && read_node(&config.file).map_or(true, |now| now.bootstrap),
+        margins: Some(margins(shared, spec)),
         ..v1::HostCheck::default()
+    }
+}
+
+fn margins(shared: &NodeShared, spec: &ClusterSpec) -> v1::TimingMargins {
+    let measured = shared.node.margins.measured(boot_now());
+    let farthest =
+        measured.farthest_voter.and_then(|(voter, time)| Some((spec.node(voter)?.name.to_string(), time)));
+    let (farthest_voter, round_trip) = farthest.unwrap_or_default();
+    let buckets =
+        measured.renewal_delays.into_iter().map(|(max_ms, count)| v1::DelayBucket { max_ms, count });
+    v1::TimingMargins {
+        period_ms: measured.period.as_millis() as u64,
+        renewal_delays: buckets.collect(),
+        farthest_voter,
+        round_trip_ms: round_trip.as_secs_f64() * 1e3,
+        virtual_machine: is_virtual_machine(),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The simulated network. Delay, loss and duplication are drawn per message.
 
-use crate::clock::TrueTime;
+use super::streams::{Lane, Stream, Streams};
+use crate::clock::{TrueTime, nanos};
 use crate::runtime::{Executor, ProcessId, SimRuntime, spawn};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,6 +59,8 @@ struct Links {
     checks: BTreeMap<NodeId, MembershipCheck>,
     /// Number of certificates that each node had before its present one.
     renewals: BTreeMap<NodeId, u32>,
+    /// Set if calls cross TCP connections that lose packets.
+    streams: Option<Streams>,
 }
 
 impl Links {
@@ -86,6 +89,26 @@ impl Links {
         let (min, max) = (self.network_conditions.delay_min, self.network_conditions.delay_max);
         (0..copies).map(|_| Duration::from_nanos(self.random.u64(min..=max))).collect()
     }
+
+    /// Returns the connection for a call.
+    fn stream(&mut self, client: NodeId, server: NodeId, lane: Lane) -> Stream {
+        let chosen =
+            self.streams.as_mut().map(|streams| streams.choose((client, server, lane), Executor::now()));
+        Stream { client, server, lane, index: chosen.unwrap_or_default() }
+    }
+
+    /// Like `draw_delays`, with the retransmissions of a connection.
+    fn draw_delays_on(&mut self, stream: Stream, from: NodeId, to: NodeId) -> Vec<Duration> {
+        let mut delays = self.draw_delays(from, to);
+        if let Some(streams) = &mut self.streams {
+            for delay in &mut delays {
+                let time =
+                    streams.time_of((stream, from), (Executor::now(), nanos(*delay)), &mut self.random);
+                *delay = Duration::from_nanos(time);
+            }
+        }
+        delays
+    }
 }
 
 /// The caller's response channel, consumed by the first response.
@@ -108,12 +131,18 @@ impl Net {
             lost_snapshots: 0,
             checks: BTreeMap::new(),
             renewals: BTreeMap::new(),
+            streams: None,
         };
         Self(Arc::new(Mutex::new(links)))
     }
 
     fn links(&self) -> MutexGuard<'_, Links> {
         self.0.lock()
+    }
+
+    /// Sends all later calls through these connections.
+    pub(crate) fn use_streams(&self, streams: Streams) {
+        self.links().streams = Some(streams);
     }
 
     /// Returns a function that reports whether the network is still allocated.
@@ -227,6 +256,7 @@ impl Net {
         &self,
         from: NodeId,
         to: NodeId,
+        lane: Lane,
         ask: impl Fn(Arc<MessageHandlers>) -> F + Clone + Send + 'static,
     ) -> Result<A, TransportError>
     where
@@ -245,24 +275,30 @@ impl Net {
         let (answer, answered) = oneshot::channel();
         // If the request is duplicated, the first response counts.
         let answer = Arc::new(Mutex::new(Some(answer)));
-        for way in self.links().draw_delays(from, to) {
+        let stream = self.links().stream(from, to, lane);
+        for way in self.links().draw_delays_on(stream, from, to) {
             let (net, ask, answer) = (self.clone(), ask.clone(), Arc::clone(&answer));
             drop(spawn(ProcessId::WORLD, async move {
                 SimRuntime::sleep(way).await;
                 let target = net.links().nodes.get(&to).cloned();
                 let target = target.filter(|_| !net.links().is_withdrawn(to, from));
                 let Some((process, handlers)) = target else {
-                    return net.send_response(to, from, Err(refused()), answer);
+                    return net.send_response(stream, Err(refused()), answer);
                 };
                 drop(spawn(process, async move {
                     let result = ask(handlers).await;
-                    net.send_response(to, from, result, answer);
+                    net.send_response(stream, result, answer);
                 }));
             }));
         }
         drop(answer);
         match answered.await {
-            Ok(result) => check_server().and(result),
+            Ok(result) => {
+                if let Some(streams) = &mut self.links().streams {
+                    streams.record_response(stream);
+                }
+                check_server().and(result)
+            }
             // The message was lost. No error appears until the network heals, so the caller times out.
             Err(_) => {
                 let healed = Arc::clone(&self.links().healed);
@@ -274,12 +310,13 @@ impl Net {
 
     fn send_response<A: Send + 'static>(
         &self,
-        from: NodeId,
-        to: NodeId,
+        stream: Stream,
         result: Result<A, TransportError>,
         answer: ResponseSlot<A>,
     ) {
-        let Some(&way) = self.links().draw_delays(from, to).first() else { return };
+        let Some(&way) = self.links().draw_delays_on(stream, stream.server, stream.client).first() else {
+            return;
+        };
         drop(spawn(ProcessId::WORLD, async move {
             SimRuntime::sleep(way).await;
             let first = answer.lock().take();
@@ -321,6 +358,7 @@ impl NetHandle {
     async fn ask<A, F>(
         &self,
         to: NodeId,
+        lane: Lane,
         timeout: Duration,
         ask: impl Fn(PeerRequestHandler<SimRuntime, Self>) -> F + Clone + Send + 'static,
     ) -> Result<A, TransportError>
@@ -331,7 +369,7 @@ impl NetHandle {
         // A guardian whose node has ended sends no header.
         let own = self.net.links().nodes.get(&self.node).map(|(_, handlers)| Arc::clone(handlers));
         let header = own.map(|handlers| handlers.request_handler.raft.header(to));
-        let answer = self.net.carry(self.node, to, move |handlers| {
+        let answer = self.net.carry(self.node, to, lane, move |handlers| {
             let (ask, header) = (ask.clone(), header.clone());
             async move {
                 header.iter().try_for_each(|header| handlers.inbound.admit_caller(header))?;
@@ -348,17 +386,20 @@ impl NetHandle {
         timeout: Duration,
         ask: impl Fn(&Sessions) -> A + Clone + Send + 'static,
     ) -> Result<A, TransportError> {
-        let answer =
-            self.net.carry(self.node, to, move |handlers| std::future::ready(Ok(ask(&handlers.sessions))));
+        let answer = self.net.carry(self.node, to, Lane::Ordinary, move |handlers| {
+            std::future::ready(Ok(ask(&handlers.sessions)))
+        });
         SimRuntime::timeout(timeout, answer).await.unwrap_or_else(|_| Err(silent()))
     }
 
     /// Asks a node for a permit for this host's Redis endpoint.
     pub(crate) async fn redis_permit(&self, to: NodeId, timeout: Duration) -> Option<PermitGrant> {
         let from = self.node;
-        self.ask(to, timeout, move |request_handler| async move { request_handler.redis_permit(from).await })
-            .await
-            .ok()
+        self.ask(to, Lane::Urgent, timeout, move |request_handler| async move {
+            request_handler.redis_permit(from).await
+        })
+        .await
+        .ok()
     }
 
     /// Forwards a proposal to another node.
@@ -368,7 +409,7 @@ impl NetHandle {
         proposal: Proposal,
         timeout: Duration,
     ) -> Result<ApplyResult, TransportError> {
-        self.ask(to, timeout, move |request_handler| {
+        self.ask(to, Lane::Ordinary, timeout, move |request_handler| {
             let proposal = proposal.clone();
             async move { request_handler.raft.propose(&proposal).await.ok() }
         })
@@ -406,7 +447,7 @@ impl PeerRpc for NetHandle {
         if let Some(delay) = delay {
             SimRuntime::sleep(delay).await;
         }
-        self.ask(to, timeout, move |request_handler| {
+        self.ask(to, Lane::Ordinary, timeout, move |request_handler| {
             let report = report.clone();
             async move {
                 if request_handler.raft.is_retired(from) {
@@ -420,7 +461,7 @@ impl PeerRpc for NetHandle {
     }
 
     async fn ping(&self, to: NodeId, timeout: Duration) -> Result<(), TransportError> {
-        self.ask(to, timeout, |_| std::future::ready(Some(()))).await
+        self.ask(to, Lane::Urgent, timeout, |_| std::future::ready(Some(()))).await
     }
 
     async fn renew(
@@ -430,7 +471,7 @@ impl PeerRpc for NetHandle {
         timeout: Duration,
     ) -> Result<RenewalAnswer, TransportError> {
         let from = self.node;
-        self.ask(to, timeout, move |request_handler| {
+        self.ask(to, Lane::Urgent, timeout, move |request_handler| {
             let renewal = renewal.clone();
             async move {
                 if request_handler.raft.is_retired(from) {
@@ -444,8 +485,10 @@ impl PeerRpc for NetHandle {
     }
 
     async fn read_index(&self, to: NodeId, timeout: Duration) -> Result<LogIndex, TransportError> {
-        self.ask(to, timeout, |request_handler| async move { request_handler.raft.read_index().await.ok() })
-            .await
+        self.ask(to, Lane::Urgent, timeout, |request_handler| async move {
+            request_handler.raft.read_index().await.ok()
+        })
+        .await
     }
 
     async fn release(
@@ -455,7 +498,7 @@ impl PeerRpc for NetHandle {
         timeout: Duration,
     ) -> Result<ReleaseAck, TransportError> {
         let release = release.clone();
-        self.ask(to, timeout, move |request_handler| {
+        self.ask(to, Lane::Urgent, timeout, move |request_handler| {
             let release = release.clone();
             async move { request_handler.release(release).await.ok() }
         })
@@ -467,7 +510,7 @@ impl Transport for NetHandle {
     async fn exchange(
         &self,
         to: &RaftDestination,
-        _: RaftTrafficClass,
+        class: RaftTrafficClass,
         message: pb::ExchangeRequest,
         _: Duration,
     ) -> Result<pb::ExchangeResponse, TransportError> {
@@ -475,7 +518,7 @@ impl Transport for NetHandle {
             let message = message.clone();
             async move { Ok(handlers.inbound.exchange(message).await?) }
         };
-        self.net.carry(self.node, to.node, ask).await
+        self.net.carry(self.node, to.node, Lane::Raft(class), ask).await
     }
 
     async fn install_snapshot(
@@ -491,7 +534,7 @@ impl Transport for NetHandle {
             let snapshot = snapshot.clone();
             async move { Ok(handlers.inbound.install_snapshot(snapshot).await?) }
         };
-        self.net.carry(self.node, to.node, ask).await
+        self.net.carry(self.node, to.node, Lane::Raft(RaftTrafficClass::Snapshot), ask).await
     }
 }
 

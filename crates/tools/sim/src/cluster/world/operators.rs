@@ -14,8 +14,8 @@ use twinsite_consensus::{MemberRole, ProposeError, TransferError};
 use twinsite_controller::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
-    Command, DrillOutcome, Generation, Incarnation, MoveKind, MoveRequest, MoveTarget, NodeId, Proposal,
-    RequestId, Revision, RoomKey, SafetyRule,
+    Command, DrillOutcome, Generation, Incarnation, MoveKind, MoveRequest, MoveTarget, NodeId, Profile,
+    Proposal, RequestId, Revision, RoomKey, SafetyRule,
 };
 
 /// Number of rooms that are placed repeatedly.
@@ -70,6 +70,9 @@ impl SimulationRun {
             self.liveness.restart(Executor::now());
             return self.transfer(number, raft, process);
         }
+        if self.plan.changes_profile && self.random.u32(..4) == 0 {
+            return self.change_profile(number);
+        }
         let ips = &self.plan.spec.floating_ips;
         let ip = ips[self.random.usize(..ips.len())].name.clone();
         let action = match self.random.u32(..10) {
@@ -99,6 +102,20 @@ impl SimulationRun {
         drop(spawn(process, async move {
             let answer = operate(&controller_task, action).await;
             heard.lock().push(answer);
+        }));
+    }
+
+    /// Applies `region` in place of `wan`, or the reverse.
+    pub(crate) fn change_profile(&mut self, number: u64) {
+        let Some((raft, controller_task, process)) = self.some_leader() else { return };
+        let Some(mut spec) = raft.state().wanted_spec().cloned() else { return };
+        let profile = if spec.profile == Profile::Wan { Profile::Region } else { Profile::Wan };
+        Arc::make_mut(&mut spec).profile = profile;
+        self.note(|| format!("#{number} a person applies the profile {profile}"));
+        self.count("changes of the profile", 1);
+        self.liveness.restart(Executor::now());
+        drop(spawn(process, async move {
+            drop(operate(&controller_task, OperatorAction::Propose(Command::ApplySpec { spec })).await);
         }));
     }
 

@@ -1,0 +1,64 @@
+//! Gives the consensus the heartbeat and the election timeouts of the agreed specification.
+
+use super::margins::Margins;
+use crate::runtime::NodeRuntime;
+use crate::supervise::record_success;
+use std::time::Duration;
+use twinsite_consensus::Consensus;
+use twinsite_model::Timing;
+
+/// Pause after an attempt.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Follows the specification. Never returns.
+pub(crate) async fn follow_election_timing<M: NodeRuntime>(raft: Consensus<M>, margins: Margins) {
+    let (mut status, mut refused) = (raft.status(), None);
+    loop {
+        let differs = |_: &_| wanted(&raft).is_some();
+        let Ok(is_leader) = status.wait_for(differs).await.map(|status| status.is_leader) else {
+            return std::future::pending().await;
+        };
+        let Some(timing) = wanted(&raft) else { continue };
+        M::sleep(delay(&raft.timing(), &timing, is_leader)).await;
+        if wanted(&raft) != Some(timing) {
+            continue;
+        }
+        match adopt(&raft, &margins, timing) {
+            Ok(()) => {
+                tracing::info!(heartbeat = ?timing.heartbeat, "the election timings change");
+                record_success();
+            }
+            Err(why) if refused.replace(timing) != Some(timing) => {
+                tracing::warn!(%why, "the former election timings stay; apply a profile with longer ones");
+            }
+            Err(_) => {}
+        }
+        M::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Returns the timing of the specification, if the consensus runs with other elections.
+fn wanted<M: NodeRuntime>(raft: &Consensus<M>) -> Option<Timing> {
+    let timing = raft.state().spec.as_ref()?.timing();
+    (!timing.has_elections_of(&raft.timing())).then_some(timing)
+}
+
+/// Returns the time until this node changes. All nodes learn of the specification within it, and the owners hold the longer
+/// of the two leases. A follower must never expect heartbeats more often than its leader sends them, so one waits for the other.
+fn delay(running: &Timing, wanted: &Timing, is_leader: bool) -> Duration {
+    let goes_first = is_leader == (wanted.election_max < running.election_max);
+    running.election_max.max(wanted.election_max) * if goes_first { 1 } else { 2 }
+}
+
+/// Changes the timing, unless no node could lead with it. Without a leader, the specification could not be corrected.
+fn adopt<M: NodeRuntime>(raft: &Consensus<M>, margins: &Margins, timing: Timing) -> Result<(), String> {
+    if let Some((voter, round_trip)) = margins.measured(M::boot_now()).farthest_voter
+        && timing.round_trip_max() < raft.timing().round_trip_max()
+        && round_trip >= timing.round_trip_max()
+    {
+        return Err(format!(
+            "the round trip to node {voter} takes {round_trip:.1?}, longer than a heartbeat"
+        ));
+    }
+    raft.set_timing(timing).map_err(|error| error.to_string())
+}
