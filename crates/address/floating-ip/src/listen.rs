@@ -1,14 +1,16 @@
 //! The listener of one socket address: a task that passes every connection to a handler.
 
 use crate::provider::{AddressProviderError, ConnectionAcceptor};
-use socket2::{SockFilter, SockRef};
+use rustix::net::{SocketFlags, acceptfrom_with};
+use socket2::{Domain, SockFilter, SockRef, Socket, Type};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::num::NonZeroU32;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -16,8 +18,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// Length of the accept queue, which `net.core.somaxconn` limits. After a failover all clients come together.
 const BACKLOG: u32 = 16_384;
-/// Connections that are accepted before other tasks get their turn.
-const BATCH: u32 = 32;
+/// Connections that are accepted before other tasks get their turn. On a busy thread, a turn comes only every few milliseconds.
+const BATCH: u32 = 256;
 /// An interface index that is never in use, because the kernel counts up from one.
 const NO_INTERFACE: Option<NonZeroU32> = NonZeroU32::new(i32::MAX.unsigned_abs());
 /// Time allowed for handshakes in progress to finish. On loopback they take microseconds.
@@ -41,30 +43,38 @@ const EXHAUSTED_PAUSE: Duration = Duration::from_millis(20);
 /// Minimum interval between warnings about that failure.
 const WARN_EVERY: Duration = Duration::from_secs(30);
 
+/// A listening socket, and the handler of its connections.
+struct Listener {
+    socket: AsyncFd<TcpListener>,
+    /// The local address of the socket and of all its connections.
+    local: SocketAddr,
+    acceptor: Arc<dyn ConnectionAcceptor>,
+}
+
 /// A listener and its task.
 pub(crate) struct ActiveListener {
     address: SocketAddr,
-    listener: Arc<TcpListener>,
-    acceptor: Arc<dyn ConnectionAcceptor>,
-    task: JoinHandle<()>,
+    listener: Arc<Listener>,
+    task: JoinHandle<Option<()>>,
     stop: DropGuard,
 }
 
 impl ActiveListener {
-    /// Listens, and passes connections to `acceptor`. Accepts on `runtime`, to keep load off the caller's
-    /// runtime, which holds the address.
+    /// Listens, and passes connections to `acceptor`. Accepts on its runtime or else on `runtime`, to keep load off
+    /// the caller's runtime, which holds the address.
     pub(crate) fn start(
         address: SocketAddr,
         acceptor: Arc<dyn ConnectionAcceptor>,
         runtime: &Handle,
     ) -> Result<Self, AddressProviderError> {
+        let runtime = acceptor.runtime().unwrap_or_else(|| runtime.clone());
         let _entered = runtime.enter();
-        let listener = bind(address, &*acceptor)
+        let listener = Listener::bind(address, acceptor)
             .map_err(|error| AddressProviderError::Refused { address, why: error.to_string() })?;
         let stop = CancellationToken::new();
         let listener = Arc::new(listener);
-        let task = runtime.spawn(accept(Arc::clone(&listener), Arc::clone(&acceptor), stop.clone()));
-        Ok(Self { address, listener, acceptor, task, stop: stop.drop_guard() })
+        let task = runtime.spawn(stop.clone().run_until_cancelled_owned(Arc::clone(&listener).accept()));
+        Ok(Self { address, listener, task, stop: stop.drop_guard() })
     }
 
     /// The address that was requested for the listener.
@@ -74,7 +84,7 @@ impl ActiveListener {
 
     /// Whether the socket is listening and the accept task is running.
     pub(crate) fn is_listening(&self) -> bool {
-        !self.task.is_finished() && SockRef::from(&*self.listener).is_listener().unwrap_or(false)
+        !self.task.is_finished() && SockRef::from(&self.listener.socket).is_listener().unwrap_or(false)
     }
 
     /// Closes the listener without resetting queued connections.
@@ -84,7 +94,7 @@ impl ActiveListener {
     /// `net/ipv4/inet_hashtables.c`). Then the queue is drained with direct `accept` calls, because the
     /// runtime may not know of those connections yet.
     pub(crate) async fn stop(self) {
-        if let Err(error) = SockRef::from(&*self.listener).bind_device_by_index_v4(NO_INTERFACE) {
+        if let Err(error) = SockRef::from(&self.listener.socket).bind_device_by_index_v4(NO_INTERFACE) {
             // Needs CAP_NET_RAW before Linux 5.7. Only clients that connect in the next microseconds are reset.
             tracing::debug!(%error, "listener cannot refuse new connections before closing");
         }
@@ -94,7 +104,7 @@ impl ActiveListener {
     /// Drops new SYNs instead of refusing them, like a blocked host. The client's kernel retries a second later, and
     /// reaches the new owner.
     pub(crate) fn ignore_new_clients(&self) {
-        if let Err(error) = SockRef::from(&*self.listener).attach_filter(&NO_NEW_CONNECTIONS) {
+        if let Err(error) = SockRef::from(&self.listener.socket).attach_filter(&NO_NEW_CONNECTIONS) {
             tracing::debug!(%error, "listener cannot drop new connections");
         }
     }
@@ -104,71 +114,73 @@ impl ActiveListener {
         InactiveListener(self.drain_queue().await)
     }
 
-    async fn drain_queue(self) -> Arc<TcpListener> {
+    async fn drain_queue(self) -> Arc<Listener> {
         tokio::time::sleep(HANDSHAKES_END).await;
         drop(self.stop);
         drop(self.task.await); // the task never panics and is never aborted
-        accept_queued(&self.listener, &*self.acceptor, BACKLOG);
+        drop(self.listener.accept_queued(BACKLOG)); // it ends with an empty queue
         self.listener
     }
 }
 
 /// A listener that ignores new connections until it is dropped.
-pub(crate) struct InactiveListener(
-    #[expect(dead_code, reason = "only keeps the socket open")] Arc<TcpListener>,
-);
+pub(crate) struct InactiveListener(#[expect(dead_code, reason = "only keeps the socket open")] Arc<Listener>);
 
-fn bind(address: SocketAddr, acceptor: &dyn ConnectionAcceptor) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    // An earlier holder's connections in TIME_WAIT must not prevent the bind.
-    socket.set_reuseaddr(true)?;
-    acceptor.configure(socket.as_fd())?;
-    socket.bind(address)?;
-    socket.listen(BACKLOG)
-}
+impl Listener {
+    fn bind(address: SocketAddr, acceptor: Arc<dyn ConnectionAcceptor>) -> io::Result<Self> {
+        let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
+        // An earlier holder's connections in TIME_WAIT must not prevent the bind.
+        socket.set_reuse_address(true)?;
+        acceptor.configure(socket.as_fd())?;
+        socket.bind(&address.into())?;
+        socket.listen(BACKLOG.cast_signed())?;
+        #[allow(
+            deprecated,
+            reason = "it is sound for a socket that owns its descriptor, and its successor is unsafe"
+        )]
+        let socket = AsyncFd::with_interest(TcpListener::from(socket), Interest::READABLE)?;
+        Ok(Self { local: socket.get_ref().local_addr()?, socket, acceptor })
+    }
 
-async fn accept(listener: Arc<TcpListener>, acceptor: Arc<dyn ConnectionAcceptor>, stop: CancellationToken) {
-    let mut warned: Option<Instant> = None;
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            () = stop.cancelled() => return,
-            accepted = listener.accept() => accepted,
-        };
-        match accepted.and_then(|(stream, _)| stream.into_std()) {
-            Ok(stream) => {
-                acceptor.accept(stream);
-                if accept_queued(&listener, &*acceptor, BATCH) {
-                    tokio::task::yield_now().await;
+    /// Accepts until the runtime ends.
+    async fn accept(self: Arc<Self>) {
+        let mut warned: Option<Instant> = None;
+        while let Ok(mut ready) = self.socket.readable().await {
+            match self.accept_queued(BATCH) {
+                Ok(()) => tokio::task::yield_now().await,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => ready.clear_ready(),
+                // Running out of descriptors must not make this loop spin.
+                Err(error) => {
+                    metrics::counter!("twinsite_accept_failures_total", "at" => "floating_ip").increment(1);
+                    if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+                        warned = Some(Instant::now());
+                        tracing::warn!(
+                            %error,
+                            "cannot accept on a floating IP; if too many files are open, raise LimitNOFILE of the node's unit"
+                        );
+                    }
+                    tokio::time::sleep(EXHAUSTED_PAUSE).await;
                 }
-            }
-            // A client that left the queue is harmless. Running out of descriptors must not make this loop spin.
-            Err(error) if is_client_error(&error) => {}
-            Err(error) => {
-                metrics::counter!("twinsite_accept_failures_total", "at" => "floating_ip").increment(1);
-                if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
-                    warned = Some(Instant::now());
-                    tracing::warn!(
-                        %error,
-                        "cannot accept on a floating IP; if too many files are open, raise LimitNOFILE of the node's unit"
-                    );
-                }
-                tokio::time::sleep(EXHAUSTED_PAUSE).await;
             }
         }
     }
-}
 
-/// Accepts without the runtime, which would register each socket only to remove it again. Returns whether more may wait.
-fn accept_queued(listener: &TcpListener, acceptor: &dyn ConnectionAcceptor, limit: u32) -> bool {
-    for _ in 0..limit {
-        match SockRef::from(listener).accept() {
-            Ok((stream, _)) => acceptor.accept(stream.into()),
-            Err(error) if is_client_error(&error) => {}
-            Err(_) => return false,
+    /// Accepts up to `limit` connections. tokio's listener would register each socket, only to remove it again.
+    fn accept_queued(&self, limit: u32) -> io::Result<()> {
+        for _ in 0..limit {
+            match acceptfrom_with(&self.socket, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC) {
+                Ok((stream, client)) => {
+                    if let Some(client) = client.and_then(|client| client.try_into().ok()) {
+                        self.acceptor.accept(stream.into(), client, self.local);
+                    }
+                }
+                // A client that left the queue is harmless.
+                Err(error) if is_client_error(&error.into()) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
+        Ok(())
     }
-    true
 }
 
 fn is_client_error(error: &io::Error) -> bool {
@@ -186,7 +198,7 @@ mod tests {
     struct ChannelAcceptor(mpsc::UnboundedSender<TcpStream>);
 
     impl ConnectionAcceptor for ChannelAcceptor {
-        fn accept(&self, stream: TcpStream) {
+        fn accept(&self, stream: TcpStream, _: SocketAddr, _: SocketAddr) {
             self.0.send(stream).unwrap();
         }
     }
@@ -209,7 +221,7 @@ mod tests {
             return;
         }
         let (first, mut served) = start("127.44.6.1:0".parse().unwrap());
-        let address = first.listener.local_addr().unwrap();
+        let address = first.listener.local;
         tokio::net::TcpStream::connect(address).await.unwrap();
         first.ignore_new_clients();
         let deaf = first.deactivate().await;
@@ -230,7 +242,7 @@ mod tests {
         if !rustix::process::geteuid().is_root() {
             return twinsite_test_support::skip("only root can destroy sockets");
         }
-        let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.44.6.3:0").unwrap());
+        let listeners = [(); 2].map(|()| TcpListener::bind("127.44.6.3:0").unwrap());
         let [dead, other] = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
         let queued = TcpStream::connect(dead).unwrap();
         queued.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
@@ -245,7 +257,7 @@ mod tests {
             return;
         }
         let (only, _served) = start("127.44.6.2:0".parse().unwrap());
-        let address = only.listener.local_addr().unwrap();
+        let address = only.listener.local;
         only.stop().await;
         let error = tokio::net::TcpStream::connect(address).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);

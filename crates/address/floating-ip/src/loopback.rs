@@ -33,7 +33,7 @@ const GONE_TIMEOUT: Duration = Duration::from_millis(200);
 pub struct Loopback {
     ip: IpAddr,
     accepted: Arc<dyn Fn(Lease) -> Arc<dyn ConnectionAcceptor> + Send + Sync>,
-    /// The runtime that accepts connections.
+    /// The runtime that accepts connections if their handler names none.
     runtime: Handle,
     state: Mutex<State>,
 }
@@ -65,7 +65,6 @@ impl State {
 
 impl Loopback {
     /// Creates an address that is not held yet. `accepted` creates the connection handler for a lease.
-    /// Connections are accepted on the caller's runtime.
     pub fn new(
         ip: IpAddr,
         ports: &[u16],

@@ -75,7 +75,7 @@ pub struct Netlink {
     place: InterfaceBinding,
     layers: Layers,
     accepted: Arc<dyn Fn(Lease) -> Arc<dyn ConnectionAcceptor> + Send + Sync>,
-    /// The runtime that accepts connections.
+    /// The runtime for blocking work. It also accepts connections if their handler names none.
     runtime: Handle,
     earlier: EarlierConnections,
     state: Mutex<State>,
@@ -102,7 +102,7 @@ impl Netlink {
     ///
     /// `accepted` creates the connection handler for a lease. `earlier` returns the connections that were
     /// open under tokens older than the given one. Their clients get tickle ACKs once the address is
-    /// unblocked (`tickle.rs`). Connections are accepted on the caller's runtime.
+    /// unblocked (`tickle.rs`).
     ///
     /// Needs `CAP_NET_ADMIN` for the rules and the address, `CAP_NET_RAW` for announcements, and
     /// `CAP_NET_BIND_SERVICE` for ports below 1024.

@@ -14,6 +14,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::os::fd::BorrowedFd;
 use std::pin::Pin;
+use tokio::runtime::Handle;
 use twinsite_model::{BootTime, HardwareAddress, Token};
 
 /// How a provider keeps two nodes from answering at the same instant.
@@ -78,8 +79,13 @@ impl AddressProviderError {
 
 /// Handles the connections that arrive at a floating IP.
 pub trait ConnectionAcceptor: Send + Sync + 'static {
-    /// Takes a client connection. The stream may be blocking or not; the handler sets the mode that it needs.
-    fn accept(&self, stream: TcpStream);
+    /// Takes a client connection. The stream is non-blocking.
+    fn accept(&self, stream: TcpStream, client: SocketAddr, server: SocketAddr);
+
+    /// Returns the runtime that serves connections. A new listener accepts there, which saves a wake-up.
+    fn runtime(&self) -> Option<Handle> {
+        None
+    }
 
     /// Sets socket options on a new listener. Its connections inherit them.
     fn configure(&self, _listener: BorrowedFd<'_>) -> io::Result<()> {

@@ -33,7 +33,7 @@ impl ReleaseObserver for ReleaseRecorder {
 
 struct NullAcceptor;
 impl ConnectionAcceptor for NullAcceptor {
-    fn accept(&self, _: TcpStream) {}
+    fn accept(&self, _: TcpStream, _: SocketAddr, _: SocketAddr) {}
 }
 
 fn ip() -> FloatingIpName {

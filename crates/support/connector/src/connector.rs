@@ -220,7 +220,16 @@ impl SocketOpener<'_> {
     async fn open(&self, timeout: Duration) -> Result<Socket, ConnectError> {
         let mut socket = match unix_socket(&self.target.address) {
             Some(path) => Socket::Right(connect_unix(path).await?),
-            None => Socket::Left(race_addresses(self.dial, &self.addresses, timeout).await?),
+            None => {
+                let stream = match *self.addresses {
+                    [only] => crate::shortage::connect(self.dial.resolve(only))
+                        .await
+                        .map_err(ConnectError::Refused)?,
+                    _ => Box::pin(race_addresses(self.dial, &self.addresses, timeout)).await?,
+                };
+                drop(stream.set_nodelay(true)); // affects only latency
+                Socket::Left(stream)
+            }
         };
         if let Some(version) = self.target.proxy_protocol {
             socket.write_all(&proxy_header::encode(version, self.client)?).await?;
@@ -260,10 +269,7 @@ async fn race_addresses(
         tokio::select! {
             biased;
             result = attempts.next() => match result {
-                Some(Ok(stream)) => {
-                    drop(stream.set_nodelay(true)); // affects only latency
-                    return Ok(stream);
-                }
+                Some(Ok(stream)) => return Ok(stream),
                 // The target may be alive at the address that could not be tried.
                 Some(Err(_)) if error.shortage().is_some() => {}
                 Some(Err(refused)) => error = ConnectError::Refused(refused),

@@ -13,7 +13,7 @@ const SOON: Duration = Duration::from_secs(30);
 struct TokenResponder(ServePermit);
 
 impl ConnectionAcceptor for TokenResponder {
-    fn accept(&self, mut stream: TcpStream) {
+    fn accept(&self, mut stream: TcpStream, _: SocketAddr, _: SocketAddr) {
         stream.set_nonblocking(false).unwrap();
         // The client may have closed already.
         write!(stream, "{}", self.0.token()).ok();

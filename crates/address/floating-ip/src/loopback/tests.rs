@@ -8,7 +8,7 @@ use twinsite_test_support::passed_in_own_process;
 struct EpochResponder(Lease);
 
 impl ConnectionAcceptor for EpochResponder {
-    fn accept(&self, mut stream: TcpStream) {
+    fn accept(&self, mut stream: TcpStream, _: SocketAddr, _: SocketAddr) {
         stream.set_nonblocking(false).unwrap();
         if self.0.holds() {
             stream.write_all(&[u8::try_from(self.0.token().epoch.0).unwrap()]).unwrap();

@@ -294,7 +294,7 @@ struct Service {
 }
 
 impl ConnectionAcceptor for Service {
-    fn accept(&self, mut stream: TcpStream) {
+    fn accept(&self, mut stream: TcpStream, _: SocketAddr, _: SocketAddr) {
         let (host, open, lease) = (self.host.clone(), Arc::clone(&self.open), self.lease.clone());
         thread::spawn(move || {
             stream.set_nonblocking(false).ok();

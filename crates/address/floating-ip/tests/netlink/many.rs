@@ -22,7 +22,7 @@ const LEASE: Duration = Duration::from_hours(1);
 struct Service(Mutex<Vec<TcpStream>>);
 
 impl ConnectionAcceptor for Service {
-    fn accept(&self, mut stream: TcpStream) {
+    fn accept(&self, mut stream: TcpStream, _: std::net::SocketAddr, _: std::net::SocketAddr) {
         let mut request = [0];
         stream.set_nonblocking(false).unwrap();
         if stream.read_exact(&mut request).is_ok() && request == *b"s" {

@@ -18,7 +18,7 @@ use crate::route::forward::answer;
 use crate::runtime::context::{ConnectionGuard, Context, Core};
 use crate::runtime::poll_on_wake::poll_on_wake;
 use crate::tunnel::tcp;
-use http::{HeaderValue, Request};
+use http::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -95,7 +95,6 @@ async fn serve_admitted(
         place.permit.share.assign(ClientKey::of(client.ip()));
     }
     waiting.memory.assign(&core.admission, ClientKey::of(client.ip()), &limits);
-    let token = group.authority.as_ref().map(|authority| authority.token().to_string());
     let context = Rc::new(Context {
         client,
         address: headers::address(client.ip().to_canonical()),
@@ -103,7 +102,6 @@ async fn serve_admitted(
         local_ip: local.ip(),
         scheme: role.scheme(),
         group: Arc::clone(&group),
-        token_header: token.and_then(|token| HeaderValue::from_str(&token).ok()),
         waiting: Arc::clone(&waiting),
         place: Rc::clone(place),
     });
@@ -113,16 +111,16 @@ async fn serve_admitted(
     let admission = Arc::clone(&core.admission);
     if matches!(protocol, Protocol::Http2) {
         waiting.set_framed();
-        let connection = Http2Server::new(core, context, edge, limits.head_bytes_max);
-        drive(
-            connection,
+        // Boxed, so that the far more numerous connections of HTTP/1.1 do not reserve its memory.
+        Box::pin(drive(
+            Http2Server::new(core, context, edge, limits.head_bytes_max),
             Http2Server::graceful_shutdown,
             ShutdownPolicy::WhenDraining,
             &waiting,
             &admission,
             &place.permit.share,
             &mut phases,
-        )
+        ))
         .await;
     } else {
         let service =

@@ -34,12 +34,10 @@ pub(crate) fn tokens(value: &HeaderValue) -> impl Iterator<Item = &str> {
 
 /// Removes hop-by-hop headers.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
-    let named = named_in_connection(headers);
+    let mut names = named_in_connection(headers);
+    names.extend(headers.keys().filter(|name| is_hop_by_hop(name.as_str())).cloned());
     let trailers = lists(headers, &header::TE, "trailers");
-    for name in named {
-        headers.remove(name);
-    }
-    for name in HOP_BY_HOP {
+    for name in names {
         headers.remove(name);
     }
     if trailers {

@@ -6,9 +6,10 @@ use crate::accept::lease_check::LeaseCheck;
 use crate::accept::listeners::Endpoints;
 use crate::accept::port_role::PortRole;
 use crate::runtime::cores::AcceptedConnection;
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use twinsite_model::FloatingIpName;
 
 /// Maximum time for connections to close gracefully.
@@ -36,11 +37,23 @@ impl AddressGroups {
 }
 
 impl Proxy {
-    /// Serves a connection to a floating IP for as long as the lease is held. Its listener needs [`crate::configure_listener`].
-    pub fn accept_floating(&self, stream: TcpStream, authority: Arc<dyn LeaseCheck>) {
+    /// Returns the runtime of the core on which a new listener of a floating IP should accept; `None` until that core runs.
+    pub fn runtime_for_listener(&self) -> Option<Handle> {
+        self.inner.cores.least_busy()?.runtime.get().cloned()
+    }
+
+    /// Serves a non-blocking connection to a floating IP for as long as the lease is held. Its listener needs
+    /// [`crate::configure_listener`].
+    pub fn accept_floating(
+        &self,
+        stream: TcpStream,
+        client: SocketAddr,
+        server: SocketAddr,
+        authority: &Arc<dyn LeaseCheck>,
+    ) {
         let table = self.inner.table.load();
         let Some(core) = self.inner.cores.least_busy() else { return };
-        let Some(ends @ Endpoints { client, server }) = Endpoints::of(&stream) else { return };
+        let ends = Endpoints { client, server };
         let role = table.port_role(table.scheme_at(authority.ip(), server.port()), server.port());
         self.inner.clients.note(authority.ip(), server.port(), client.ip());
         let is_clear = role == PortRole::Http;
@@ -50,7 +63,7 @@ impl Proxy {
             return;
         };
         let is_remote = server.ip() != client.ip() && !self.inner.clients.is_inner(client.ip());
-        let (group, counted) = self.join_group(&authority, is_remote && !permit.is_for_rejection());
+        let (group, counted) = self.join_group(authority, is_remote && !permit.is_for_rejection());
         let open = self.inner.connections.track((client, server.port()), &group);
         core.give(AcceptedConnection { stream, ends, role, group, counted, permit, open });
     }

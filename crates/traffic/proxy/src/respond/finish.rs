@@ -101,8 +101,9 @@ impl ResponseFinalizer {
         }
         if self.is_traced {
             response.headers_mut().insert(headers::NODE, self.core.name_header.clone());
-            if let Some(token) = &self.context.token_header {
-                response.headers_mut().insert(headers::TOKEN, token.clone());
+            let token = self.context.group.authority.as_ref().map(|authority| authority.token().to_string());
+            if let Some(token) = token.and_then(|token| HeaderValue::try_from(token).ok()) {
+                response.headers_mut().insert(headers::TOKEN, token);
             }
         }
         response

@@ -217,7 +217,9 @@ impl Router<'_> {
             spellings,
         };
         let place = self.table.route(&facts);
-        if has_segment(uri.path(), &[".", ".."])
+        // Most paths have no dot, however it is written.
+        if uri.path().bytes().any(|byte| matches!(byte, b'.' | b'%'))
+            && has_segment(uri.path(), &[".", ".."])
             && !place.is_some_and(|place| self.table.passes_dots(place, &facts))
         {
             return Err(self.log_unrouted(&request, origin, RequestError::DotSegment));

@@ -8,11 +8,21 @@ use http::{Request, Version};
 pub(crate) struct Host {
     /// `None` if the host is empty or absent.
     authority: Option<Authority>,
+    /// Length of the name at the start of `authority`, which has no user info.
+    name_length: usize,
     /// Whether the `Host` header already has the right value.
     is_in_header: bool,
 }
 
 impl Host {
+    fn new(authority: Option<Authority>, is_in_header: bool) -> Self {
+        let text = authority.as_ref().map_or("", Authority::as_str).as_bytes();
+        // The address of IPv6 stands in brackets, and has colons itself.
+        let end = |wanted: u8| text.iter().position(|byte| *byte == wanted);
+        let name_length = if text.starts_with(b"[") { end(b']').map(|at| at + 1) } else { end(b':') };
+        Self { name_length: name_length.unwrap_or(text.len()), authority, is_in_header }
+    }
+
     /// Returns the host of a request without final dots, because `example.org.` names the same host as `example.org`.
     pub(crate) fn of<B>(request: &Request<B>) -> Option<Self> {
         let host = Self::as_sent(request)?;
@@ -21,7 +31,7 @@ impl Host {
             return Some(host);
         }
         let plain = [name.trim_end_matches('.'), host.with_port().strip_prefix(name)?].concat();
-        Some(Self { authority: Some(Authority::try_from(plain).ok()?), is_in_header: false })
+        Some(Self::new(Some(Authority::try_from(plain).ok()?), false))
     }
 
     /// Takes the host from an absolute target, or else from the single `Host` header (RFC 9112 section 3.2).
@@ -47,27 +57,26 @@ impl Host {
                 // The part after the user info must be a valid host. In `[user@2001:db8::1]` it is not.
                 Some((_who, host)) => Authority::try_from(host).ok()?,
             };
-            return Some(Self { authority: Some(authority), is_in_header: false });
+            return Some(Self::new(Some(authority), false));
         }
         let Some(named) = named.filter(|named| !named.is_empty()) else {
-            return Some(Self { authority: None, is_in_header: named.is_some() });
+            return Some(Self::new(None, named.is_some()));
         };
         let authority = Authority::try_from(named.as_bytes()).ok()?;
         // User info is not allowed here, and other parsers might read it differently.
-        (!authority.as_str().contains('@')).then_some(Self { authority: Some(authority), is_in_header: true })
+        (!authority.as_str().contains('@')).then_some(Self::new(Some(authority), true))
     }
 
     /// Takes the host from HTTP/2's `:authority`, which a `Host` header must not contradict (RFC 9113 section 8.3.1).
     fn of_pseudo_header(authority: &Authority, named: Option<&HeaderValue>) -> Option<Self> {
         let agree =
             named.is_none_or(|named| named.as_bytes().eq_ignore_ascii_case(authority.as_str().as_bytes()));
-        (agree && !authority.as_str().contains('@'))
-            .then(|| Self { authority: Some(authority.clone()), is_in_header: false })
+        (agree && !authority.as_str().contains('@')).then(|| Self::new(Some(authority.clone()), false))
     }
 
     /// Returns the host name without the port.
     pub(crate) fn name(&self) -> &str {
-        self.authority.as_ref().map_or("", Authority::host)
+        &self.with_port()[..self.name_length]
     }
 
     /// Returns the host with its port, if the request has one.

@@ -86,7 +86,6 @@ pub(crate) struct Context {
     pub(crate) local_ip: IpAddr,
     pub(crate) scheme: Scheme,
     pub(crate) group: Arc<Group>,
-    pub(crate) token_header: Option<HeaderValue>,
     pub(crate) waiting: Arc<ClientTimeouts>,
     pub(crate) place: Rc<ConnectionGuard>,
 }

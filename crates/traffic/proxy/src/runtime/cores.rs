@@ -6,8 +6,9 @@ use crate::accept::group::{CountGuard, Group};
 use crate::accept::listeners::Endpoints;
 use crate::accept::port_role::PortRole;
 use std::net::TcpStream;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 /// A core may exceed the least busy core by an eighth plus this many connections before new ones are moved.
@@ -20,6 +21,8 @@ pub(crate) struct CoreHandle {
     given: mpsc::UnboundedSender<AcceptedConnection>,
     /// Number of connections on the core.
     pub(crate) taken: Arc<AtomicU32>,
+    /// The core's runtime, once it runs.
+    pub(crate) runtime: OnceLock<Handle>,
 }
 
 impl CoreHandle {
@@ -43,10 +46,15 @@ impl Cores {
     pub(crate) fn new(count: usize) -> (Self, Vec<mpsc::UnboundedReceiver<AcceptedConnection>>) {
         let core = |number| {
             let (given, receiver) = mpsc::unbounded_channel();
-            (CoreHandle { number, given, taken: Arc::default() }, receiver)
+            (CoreHandle { number, given, taken: Arc::default(), runtime: OnceLock::new() }, receiver)
         };
         let (handles, receivers): (Vec<_>, _) = (0..count).map(core).unzip();
         (Self(handles.into()), receivers)
+    }
+
+    /// Records the current runtime as that of a core.
+    pub(crate) fn set_runtime(&self, core: usize) {
+        self.0[core].runtime.get_or_init(Handle::current);
     }
 
     /// Returns the core with the fewest connections.
@@ -67,6 +75,7 @@ impl Cores {
 
 /// An accepted connection that is passed to a core.
 pub(crate) struct AcceptedConnection {
+    /// A non-blocking socket.
     pub(crate) stream: TcpStream,
     pub(crate) ends: Endpoints,
     pub(crate) role: PortRole,

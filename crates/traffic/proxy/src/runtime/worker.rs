@@ -105,7 +105,7 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
         passwords,
         listeners,
         own,
-        mut given,
+        given,
         cores,
         admission,
         number,
@@ -154,24 +154,32 @@ async fn work(start: WorkerConfig) -> io::Result<()> {
         });
     }
     drop(open);
+    cores.set_runtime(number);
+    // In a task of its own, because waking this future would cost a system call.
+    tokio::task::spawn_local(serve_given(Rc::clone(&core), given));
     let mut sweeps = tokio::time::interval(SWEEP_EVERY);
     loop {
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            Some(AcceptedConnection { stream, ends, role, group, counted, permit, open }) = given.recv() => {
-                let core = Rc::clone(&core);
-                let place = ConnectionGuard { _counted: counted, permit, _open: open };
-                tokio::task::spawn_local(async move {
-                    match stream.set_nonblocking(true).and_then(|()| tokio::net::TcpStream::from_std(stream)) {
-                        Ok(stream) => serve(core, stream, ends, role, group, place).await,
-                        Err(error) => tracing::warn!(%error, "cannot hand the connection over to a worker"),
-                    }
-                });
-            }
             _ = sweeps.tick() => {
                 core.pool.sweep(core.table().limits.idle_per_upstream_max);
                 core.outcomes.flush(&core.monitor);
             }
+        }
+    }
+}
+
+/// Serves the connections that other listeners pass to this core.
+async fn serve_given(core: Rc<Core>, mut given: mpsc::UnboundedReceiver<AcceptedConnection>) {
+    while let Some(AcceptedConnection { stream, ends, role, group, counted, permit, open }) =
+        given.recv().await
+    {
+        let place = ConnectionGuard { _counted: counted, permit, _open: open };
+        match tokio::net::TcpStream::from_std(stream) {
+            Ok(stream) => {
+                drop(tokio::task::spawn_local(serve(Rc::clone(&core), stream, ends, role, group, place)));
+            }
+            Err(error) => tracing::warn!(%error, "cannot hand the connection over to a worker"),
         }
     }
 }

@@ -277,9 +277,10 @@ async fn a_connection_accepted_just_before_closing_is_closed() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     for round in 0..50 {
         let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (accepted, _) = listener.accept().unwrap();
+        let (accepted, peer) = listener.accept().unwrap();
+        accepted.set_nonblocking(true).unwrap();
         let authority = Arc::clone(&bench.authority) as Arc<dyn LeaseCheck>;
-        bench.proxy.accept_floating(accepted, authority);
+        bench.proxy.accept_floating(accepted, peer, listener.local_addr().unwrap(), &authority);
         let closing = if round % 2 == 0 { CloseMode::Planned } else { CloseMode::Involuntary };
         timeout(SOON, bench.proxy.close_floating(&public(), closing, Duration::from_millis(200)))
             .await

@@ -219,11 +219,11 @@ impl TestProxy {
         twinsite_proxy::configure_listener(&listener).unwrap();
         let floating = listener.local_addr().unwrap();
         let authority = Arc::new(FakeLease { ip: public(), holds: AtomicBool::new(true) });
-        let (acceptor, held) = (proxy.clone(), Arc::clone(&authority));
+        let (acceptor, held) = (proxy.clone(), Arc::clone(&authority) as Arc<dyn LeaseCheck>);
         tokio::spawn(async move {
             loop {
-                let stream = listener.accept().await.unwrap().0.into_std().unwrap();
-                acceptor.accept_floating(stream, Arc::clone(&held) as Arc<dyn LeaseCheck>);
+                let (stream, client) = listener.accept().await.unwrap();
+                acceptor.accept_floating(stream.into_std().unwrap(), client, floating, &held);
             }
         });
         Self { proxy, own: free, floating, authority, book, state, log }

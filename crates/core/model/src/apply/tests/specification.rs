@@ -128,7 +128,7 @@ fn only_a_recovery_removes_the_last_possible_owner() {
 #[test]
 fn longer_leases_are_forgotten_only_under_the_specification_that_the_leader_saw() {
     let mut cluster = Cluster::new();
-    cluster.state.format = crate::Format::NEWEST;
+    cluster.state.format = Format::NEWEST;
     let set_lease = |cluster: &mut Cluster, ms| {
         let lease = Some(HumanDuration(Duration::from_millis(ms)));
         cluster.done(changed(cluster, |spec| spec.timing.lease = lease));

@@ -5,7 +5,7 @@ use super::guardian_handle::GuardianHandle;
 use super::host_network::read_record;
 use super::relay::HostRelay;
 use crate::tasks::shared::NodeShared;
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -145,8 +145,12 @@ struct ProxyAcceptor {
 }
 
 impl ConnectionAcceptor for ProxyAcceptor {
-    fn accept(&self, stream: TcpStream) {
-        self.proxy.accept_floating(stream, Arc::clone(&self.authority));
+    fn accept(&self, stream: TcpStream, client: SocketAddr, server: SocketAddr) {
+        self.proxy.accept_floating(stream, client, server, &self.authority);
+    }
+
+    fn runtime(&self) -> Option<tokio::runtime::Handle> {
+        self.proxy.runtime_for_listener()
     }
 
     fn configure(&self, listener: BorrowedFd<'_>) -> std::io::Result<()> {

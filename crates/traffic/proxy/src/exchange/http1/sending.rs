@@ -17,6 +17,8 @@ use twinsite_connector::Stream;
 
 /// Body parts up to this size are copied into the head buffer, because one write buffer is cheaper than two.
 const SMALL: usize = 2 * 1024;
+/// Size of a usual head. A new buffer would otherwise grow to it in seven steps.
+const HEAD_USUAL: usize = 1_000;
 /// A head buffer that has grown beyond this size is freed.
 const KEPT_MAX: usize = 16 * 1024;
 
@@ -63,6 +65,7 @@ impl RequestWriter {
     pub(super) fn begin(&mut self, request: &RequestHead<'_>, body: Option<RequestBody>) {
         let mut head = std::mem::take(&mut self.head);
         head.clear();
+        head.reserve(HEAD_USUAL);
         for part in [request.method.as_str(), " ", request.target.as_str(), " HTTP/1.1\r\n"] {
             head.extend_from_slice(part.as_bytes());
         }
