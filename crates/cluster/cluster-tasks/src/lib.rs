@@ -51,6 +51,7 @@ pub use observe::sender::{ProbeSender, ProbeTarget, Responder};
 pub use peer::margins::{Margins, MeasuredMargins};
 pub use peer::peer_requests::PeerRequestHandler;
 pub use peer::peers::{PeerRpc, ReleaseAck, ReportAck};
+pub use peer::ping::ping_interval;
 pub use peer::quorum::QuorumWatch;
 pub use peer::report::{ObservationChange, ProbeSource};
 pub use reconcile::{NodeHooks, StaleConnections, StateReconciler};

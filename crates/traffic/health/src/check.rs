@@ -114,7 +114,11 @@ impl Checker {
         if let Err(failure) = &mut result
             && failure.is_gone()
             && self.target.address != self.service
-            && self.connect(&self.service).await.err().is_none_or(|failure| failure.shortage().is_some())
+            && self
+                .connect(&self.service, self.timeout)
+                .await
+                .err()
+                .is_none_or(|failure| failure.shortage().is_some())
         {
             *failure = Failure::sick(format!("health port: {}", failure.detail));
         }
@@ -126,10 +130,16 @@ impl Checker {
         result
     }
 
+    /// Returns the failure of a connection to the upstream's own port, if that gets no response within `timeout`.
+    pub(crate) async fn silence_within(&self, timeout: Duration) -> Option<Failure> {
+        let failure = self.connect(&self.service, timeout).await.err();
+        failure.filter(|failure| failure.kind == FailureKind::Unconnected)
+    }
+
     async fn request(&mut self) -> Result<(), Failure> {
         let start = Instant::now();
         let extent = match self.settings.kind {
-            ProbeKind::Tcp => return self.connect(&self.target.address).await,
+            ProbeKind::Tcp => return self.connect(&self.target.address, self.timeout).await,
             ProbeKind::SocketIo => Extent::Head,
             ProbeKind::Http => Extent::Body,
         };
@@ -152,7 +162,7 @@ impl Checker {
         Ok(())
     }
 
-    async fn connect(&self, address: &str) -> Result<(), Failure> {
+    async fn connect(&self, address: &str, timeout: Duration) -> Result<(), Failure> {
         let connected = self
             .connector
             .connect(
@@ -161,7 +171,7 @@ impl Checker {
                     ..ConnectTarget::cleartext(address)
                 },
                 Purpose::Requests,
-                self.timeout,
+                timeout,
             )
             .await;
         connected.map(drop).map_err(|error| classify(&error.into(), self.late_streak))

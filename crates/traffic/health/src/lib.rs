@@ -16,4 +16,4 @@ pub use media::{
     MediaAnswer, MediaAnswers, MediaProbes, MediaTarget, ask as ask_for_media, stale_announcement_age,
 };
 pub use path::{PathProbeError, probe_handshake, probe_handshake_from, probe_padded};
-pub use upstream::{HealthStatus, HealthStatuses, UpstreamProbes, UpstreamTarget};
+pub use upstream::{HealthStatus, HealthStatuses, SiteSilence, UpstreamProbes, UpstreamTarget};

@@ -19,6 +19,8 @@ use twinsite_model::{SharedMap, UpstreamName};
 const DOUBT_FACTOR: u32 = 4;
 /// Time for which an acknowledgement shows that an upstream lives. Keep-alives ask for one each second.
 const ACKNOWLEDGEMENT_AGE_MAX: Duration = Duration::from_secs(2);
+/// Time within which every open connection to a living upstream acknowledges a keep-alive, and the node reads that.
+const KEEP_ALIVE_ANSWERED: Duration = Duration::from_millis(1_150);
 /// Maximum length of a published detail, in bytes.
 const DETAIL_BYTES_MAX: usize = 160;
 /// Beginning of the detail of an upstream that this node has ejected.
@@ -89,10 +91,20 @@ impl ProberState {
     }
 }
 
+/// All nodes at an upstream's site have just stopped responding.
+#[derive(Debug, Clone, Copy)]
+pub struct SiteSilence {
+    /// Time at which the unanswered pings were sent.
+    pub since: Instant,
+    /// Time within which a living host at that site accepts a connection.
+    pub connect_timeout: Duration,
+}
+
 /// The evidence of real traffic about one upstream.
 #[derive(Default)]
 struct Signals {
     suspect: Notify,
+    site_silence: watch::Sender<Option<SiteSilence>>,
     /// Time at which an open connection last acknowledged a packet.
     acknowledged_at: Mutex<Option<Instant>>,
 }
@@ -195,6 +207,15 @@ impl UpstreamProbes {
         }
     }
 
+    /// Checks immediately whether an upstream is lost together with its site. That needs the usual evidence, with shorter timeouts.
+    pub fn suspect_site_loss(&self, name: &UpstreamName, silence: SiteSilence) {
+        if let Some(probe) =
+            self.running().get(name).filter(|it| silence.connect_timeout < it.health.timeout.0)
+        {
+            probe.signals.site_silence.send_replace(Some(silence));
+        }
+    }
+
     /// Records that an open connection to an upstream acknowledged a packet this long ago. Its host and its process
     /// are then alive, so a probe that cannot connect finds it late, and not gone.
     pub fn record_acknowledgement(&self, name: &UpstreamName, age: Duration) {
@@ -244,54 +265,107 @@ struct Probe {
     stop: CancellationToken,
 }
 
+/// What a probe remembers of its results.
+struct ProbeHistory {
+    judge: RiseFallCounter,
+    responded_at: Instant,
+    /// Number of probes in a row that could not reach the upstream.
+    gone_streak: u32,
+}
+
 impl Probe {
     async fn run(mut self, first: Instant) {
         let known = self.shared.opinions.borrow().get(&self.name).map(|status| status.healthy);
-        let mut judge = RiseFallCounter::starting_at(known);
+        let mut silences = self.signals.site_silence.subscribe();
         sleep_until(first).await;
-        let (mut responded_at, mut gone_streak) = (Instant::now(), 0_u32);
+        let mut history = ProbeHistory {
+            judge: RiseFallCounter::starting_at(known),
+            responded_at: Instant::now(),
+            gone_streak: 0,
+        };
         loop {
-            let began = Instant::now();
-            let slot = self.shared.slots.acquire().await;
-            // Boxed, so that a waiting probe does not keep the memory of a connection.
-            let mut outcome = Box::pin(self.checker.check()).await;
-            drop(slot);
-            if let Err(failure) = &outcome
-                && let Some(shortage) = failure.shortage()
-            {
-                self.keep_status(failure, shortage);
-                sleep(self.pause(true)).await;
-                continue;
-            }
-            let (probed_at, failure) = (Instant::now(), outcome.as_ref().err().map(|failure| failure.kind));
-            gone_streak =
-                if outcome.as_ref().is_err_and(Failure::is_gone) { gone_streak.saturating_add(1) } else { 0 };
-            let may_be_busy = failure == Some(FailureKind::Unconnected);
-            let is_busy = may_be_busy
-                && self
-                    .signals
-                    .acknowledged_at
-                    .lock()
-                    .is_some_and(|at| probed_at < at + ACKNOWLEDGEMENT_AGE_MAX);
-            if is_busy {
-                outcome = Err(Failure::busy());
-            }
-            if failure.is_none_or(|kind| kind == FailureKind::Sick) {
-                responded_at = probed_at;
-            }
-            let changed = judge.record(outcome.is_ok(), self.health.rise, self.health.fall);
-            if let Some(healthy) = judge.healthy() {
-                let (gone, detail) = (gone_streak >= self.health.fall && !is_busy, detail(healthy, &outcome));
-                self.publish(
-                    HealthStatus { healthy, gone, may_be_busy, detail, probed_at, responded_at },
-                    changed,
-                );
-            }
-            let pause = self.pause(judge.in_doubt()).saturating_sub(began.elapsed());
             tokio::select! {
-                () = sleep(pause) => {}
-                () = self.after_suspicion() => {}
+                biased;
+                Ok(()) = silences.changed() => {}
+                () = self.probe_and_pause(&mut history) => continue,
             }
+            let Some(silence) = *silences.borrow_and_update() else { continue };
+            if let Some(failure) = Box::pin(self.loss_with_site(silence)).await {
+                for _ in 0..self.health.fall {
+                    self.record(&mut history, &Err(failure.clone()), false);
+                }
+            }
+        }
+    }
+
+    async fn probe_and_pause(&mut self, history: &mut ProbeHistory) {
+        let began = Instant::now();
+        let slot = self.shared.slots.acquire().await;
+        // Boxed, so that a waiting probe does not keep the memory of a connection.
+        let outcome = Box::pin(self.checker.check()).await;
+        drop(slot);
+        if let Err(failure) = &outcome
+            && let Some(shortage) = failure.shortage()
+        {
+            self.keep_status(failure, shortage);
+            return sleep(self.pause(true)).await;
+        }
+        let acknowledged_at = *self.signals.acknowledged_at.lock();
+        self.record(
+            history,
+            &outcome,
+            acknowledged_at.is_some_and(|at| at.elapsed() < ACKNOWLEDGEMENT_AGE_MAX),
+        );
+        let pause = self.pause(history.judge.in_doubt()).saturating_sub(began.elapsed());
+        tokio::select! {
+            () = sleep(pause) => {}
+            () = self.after_suspicion() => {}
+        }
+    }
+
+    /// Judges a result, and publishes the status. `acknowledges` is whether the open connections show a living upstream.
+    fn record(&self, history: &mut ProbeHistory, outcome: &Result<(), Failure>, acknowledges: bool) {
+        let ProbeHistory { judge, responded_at, gone_streak } = history;
+        let (probed_at, failure) = (Instant::now(), outcome.as_ref().err().map(|failure| failure.kind));
+        *gone_streak =
+            if outcome.as_ref().is_err_and(Failure::is_gone) { gone_streak.saturating_add(1) } else { 0 };
+        let may_be_busy = failure == Some(FailureKind::Unconnected);
+        let busy = (may_be_busy && acknowledges).then(|| Err(Failure::busy()));
+        if failure.is_none_or(|kind| kind == FailureKind::Sick) {
+            *responded_at = probed_at;
+        }
+        let changed = judge.record(outcome.is_ok(), self.health.rise, self.health.fall);
+        if let Some(healthy) = judge.healthy() {
+            let gone = *gone_streak >= self.health.fall && busy.is_none();
+            let (detail, responded_at) = (detail(healthy, busy.as_ref().unwrap_or(outcome)), *responded_at);
+            self.publish(
+                HealthStatus { healthy, gone, may_be_busy, detail, probed_at, responded_at },
+                changed,
+            );
+        }
+    }
+
+    /// Returns the failure of an upstream that has given no sign of life since its site fell silent: `fall` connections
+    /// get no response, and no open one acknowledges a packet.
+    async fn loss_with_site(&self, silence: SiteSilence) -> Option<Failure> {
+        let (_slot, mut attempts) = (self.shared.slots.acquire().await, 0);
+        loop {
+            let failure = self.checker.silence_within(silence.connect_timeout).await?;
+            if self.signals.acknowledged_at.lock().is_some_and(|at| at > silence.since) {
+                return None;
+            }
+            attempts += 1;
+            if attempts >= self.health.fall && silence.since.elapsed() >= KEEP_ALIVE_ANSWERED {
+                return Some(failure);
+            }
+            // This starts the keep-alives.
+            let known = self.shared.opinions.borrow().get(&self.name).filter(|it| it.healthy).cloned()?;
+            self.publish(
+                HealthStatus { may_be_busy: true, detail: detail(true, &Err(failure)), ..known },
+                false,
+            );
+            // A server may close a new connection immediately.
+            sleep_until(silence.since + silence.connect_timeout * attempts).await;
         }
     }
 

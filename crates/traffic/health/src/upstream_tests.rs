@@ -411,6 +411,42 @@ async fn a_full_queue_is_late_while_open_connections_acknowledge() {
     }
 }
 
+/// The regular probes would wait for an hour, so every change comes from the silence of the site.
+#[tokio::test]
+async fn an_upstream_is_lost_with_its_site_only_without_any_sign_of_life() {
+    let ((socket, address), hour) = (closed_port(), HumanDuration(Duration::from_hours(1)));
+    let listener = socket.listen(0).unwrap();
+    let probes = UpstreamProbes::start(DialMap::default(), 1);
+    let mut upstream = target(&address);
+    upstream.overrides.probe = Some(ProbeKind::Tcp);
+    probes.configure(&HealthSpec { interval: hour, timeout: hour, rise: 1, ..quick() }, vec![upstream]);
+    let mut opinions = probes.opinions();
+    let mut wait_for = async |wanted: fn(&HealthStatus) -> bool| {
+        let found = opinions.wait_for(|all| all.get(&name()).is_some_and(wanted));
+        tokio::time::timeout(SOON, found).await.unwrap().unwrap()[&name()].clone()
+    };
+    let fall_silent = |since| {
+        probes.suspect_site_loss(&name(), SiteSilence { since, connect_timeout: Duration::from_millis(100) });
+    };
+    wait_for(|status| status.healthy).await;
+    drop(listener.accept().await);
+
+    // It accepts the quick connection and the regular one after it. That one stays in the queue, and fills it.
+    fall_silent(Instant::now());
+    drop(listener.accept().await);
+    sleep(KEEP_ALIVE_ANSWERED).await;
+    assert!(wait_for(|_| true).await.healthy);
+
+    let since = Instant::now() - KEEP_ALIVE_ANSWERED;
+    probes.record_acknowledgement(&name(), Duration::ZERO);
+    fall_silent(since);
+    sleep(KEEP_ALIVE_ANSWERED).await;
+    assert!(wait_for(|_| true).await.healthy, "an open connection works");
+
+    fall_silent(Instant::now());
+    assert!(!wait_for(|status| status.gone).await.healthy);
+}
+
 #[tokio::test]
 async fn the_full_queue_of_a_unix_socket_is_late() {
     let folder = tempfile::tempdir().unwrap();

@@ -17,7 +17,7 @@ use twinsite_model::{NodeId, State, Timing};
 const EDGES_IN_TURN: usize = 4;
 
 /// Returns the interval between pings, which is also their timeout.
-pub(crate) fn ping_interval(timing: &Timing) -> Duration {
+pub fn ping_interval(timing: &Timing) -> Duration {
     (timing.lease / 2).clamp(Duration::from_millis(100), Duration::from_secs(1))
 }
 

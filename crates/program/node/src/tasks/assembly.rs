@@ -270,8 +270,7 @@ impl Assembly {
         tasks.vital("the review of real traffic", traffic_faults::run(Arc::clone(shared), proxy.clone()));
         tasks.optional("the history of traffic", shared.traffic_history.clone().record(proxy.clone()));
         tasks.vital("the check of file roots", file_roots::run(Arc::clone(shared)));
-        let checking = passive::run(proxy.clone(), Arc::clone(&shared.probes), shared.sessions.clone());
-        tasks.vital("the passive health check", checking);
+        tasks.vital("the passive health check", passive::run(proxy.clone(), Arc::clone(shared)));
         tasks.optional("the review of kept connections", host.clone().review(Arc::clone(shared)));
         if let Some(program) = loaded.node.program.clone().filter(|_| loaded.me.kind.may_own()) {
             tasks.vital("the commands of the local program", local_program::run(Arc::clone(shared), program));

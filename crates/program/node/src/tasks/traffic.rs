@@ -11,4 +11,5 @@ pub(crate) mod passive;
 pub(crate) mod redis;
 pub(crate) mod restarting;
 pub(crate) mod rooms;
+mod silent_sites;
 pub(crate) mod ticket_keys;

@@ -3,12 +3,14 @@
 //! hung.
 
 use super::busy_upstreams::Doubts;
+use super::silent_sites::SilentSites;
+use crate::tasks::shared::NodeShared;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 use twinsite_cluster_tasks::record_success;
-use twinsite_health::{HealthStatuses, UpstreamProbes};
+use twinsite_health::HealthStatuses;
 use twinsite_model::state::shared_map::changed_keys;
 use twinsite_model::{RoomKey, UpstreamName};
 use twinsite_proxy::{Proxy, Reachability};
@@ -20,7 +22,9 @@ const LIVE_EVERY: Duration = Duration::from_secs(1);
 const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Exchanges the evidence in both directions. Never returns.
-pub(crate) async fn run(proxy: Proxy, probes: Arc<UpstreamProbes>, sessions: Sessions) {
+pub(crate) async fn run(proxy: Proxy, shared: Arc<NodeShared>) {
+    let (probes, sessions) = (Arc::clone(&shared.probes), shared.sessions.clone());
+    let mut silent_sites = SilentSites::default();
     let mut rooms = sessions.subscribe();
     let mut failures = proxy.upstream_failures();
     let mut live = tokio::time::interval(LIVE_EVERY);
@@ -38,6 +42,7 @@ pub(crate) async fn run(proxy: Proxy, probes: Arc<UpstreamProbes>, sessions: Ses
             _ = live.tick() => report_live_rooms(&proxy, &sessions),
             _ = reviews.tick() => {
                 let before = std::mem::replace(&mut reviewed, opinions.borrow().clone());
+                silent_sites.review(&shared);
                 doubts.review(&proxy, &probes, &before, &reviewed);
                 review(&proxy, &before, &reviewed);
             }
