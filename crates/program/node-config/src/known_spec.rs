@@ -27,7 +27,8 @@ impl KnownSpec {
 
     /// Returns `None` if the file is missing, unreadable or damaged. The node then writes it again.
     pub fn read(data: &Path) -> Option<Self> {
-        serde_json::from_str(&checksum_file::read(data, FILE).ok()??).ok()
+        // With bytes as input, this shares the compiled reader of the specification with `model`.
+        serde_json::from_slice(checksum_file::read(data, FILE).ok()??.as_bytes()).ok()
     }
 
     /// Like [`read`](Self::read), but `None` if the data directory is that of another node.

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use twinsite_api::{ApiError, Client, v1};
-use twinsite_model::spec::RouteSpec;
+use twinsite_model::spec::{self, RouteSpec};
 use twinsite_model::{ClusterSpec, SiteName, UpstreamName};
 
 /// Polling interval for the list of rooms.
@@ -58,7 +58,7 @@ pub(super) async fn evacuate(arguments: &SessionsMoveArguments) -> Result<Evacua
         .filter(|upstream| !upstream.tcp)
         .partition(|upstream| upstream.site == arguments.to.as_str());
     let is_well = |upstream: &&&v1::UpstreamState| upstream.verdict() == v1::Verdict::Healthy;
-    let spec: Option<ClusterSpec> = serde_json::from_str(&state.spec_json).ok();
+    let spec: Option<ClusterSpec> = spec::stored_from_json(state.spec_json.as_bytes()).ok();
     let healthy = there.iter().filter(is_well).map(|upstream| upstream.name.clone());
     let targets: Vec<_> = healthy.filter(|name| share_rooms(spec.as_ref(), [name, name])).collect();
     if targets.is_empty() {
@@ -235,8 +235,7 @@ mod tests {
     #[test]
     fn a_room_moves_only_to_an_upstream_of_its_route() {
         let mut spec =
-            twinsite_model::spec::from_toml(include_str!("../../../../../../deploy/example/cluster.toml"))
-                .unwrap();
+            spec::from_toml(include_str!("../../../../../../deploy/example/cluster.toml")).unwrap();
         let [fixed, dynamic, other] = [0, 1, 2].map(|index| spec.upstreams[index].name.clone());
         assert!(share_rooms(Some(&spec), [fixed.as_str(), other.as_str()]));
         spec.upstreams[1].dynamic = true;

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use twinsite_api::v1::r#move::To;
 use twinsite_api::view::carrying;
 use twinsite_api::{Client, v1};
-use twinsite_model::spec::{AnnounceMode, FloatingIpSpec, HumanDuration, RouteSpec};
+use twinsite_model::spec::{self, AnnounceMode, FloatingIpSpec, HumanDuration, RouteSpec};
 use twinsite_model::{ClusterSpec, MoveKind, NodeId, SiteName};
 
 /// Period over which the remaining rooms move.
@@ -25,7 +25,7 @@ const REDIS_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) async fn run(arguments: &SwitchoverArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.common.client)?;
-    let spec = serde_json::from_str(&state(&client).await?.spec_json).map_err(|error| {
+    let spec = spec::stored_from_json(state(&client).await?.spec_json.as_bytes()).map_err(|error| {
         CliError::Refused(format!(
             "this program cannot read the cluster's specification ({error}); upgrade it"
         ))
