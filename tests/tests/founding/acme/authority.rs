@@ -257,6 +257,12 @@ impl Authority {
             response.body = value.to_string().into_bytes();
         } else if path == "/sign-me-up" && is_created {
             self.front().accounts += 1;
+        } else if path == "/order-plz" && value["status"] == "ready" {
+            // Pebble reuses one authorization in a hundred, whatever its settings, and such an order skips the
+            // breakpoints of the validation. This error makes the client send its request again.
+            let nonce = response.head.lines().find(|line| line.starts_with("Replay-Nonce:")).unwrap();
+            let problem = json!({ "type": "urn:ietf:params:acme:error:badNonce", "status": 400 });
+            return Ok(Message::json("400 Bad Request", &format!("{nonce}\r\n"), &problem));
         } else if path == "/order-plz" && is_created {
             self.front().orders.push(request.payload());
             value["replaces"] = request.payload()["replaces"].clone();
