@@ -10,10 +10,10 @@ use twinsite_tests::{CommandOutput, TestCluster, retry};
 /// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(90);
 
-fn apply(lab: &TestCluster, profile: Profile) -> CommandOutput {
+fn apply(lab: &TestCluster, profile: Profile, option: &str) -> CommandOutput {
     let (spec, path) = (lab.cluster.layout().spec(), lab.cluster.directory().join("changed.toml"));
     std::fs::write(&path, toml::to_string(&ClusterSpec { profile, ..spec }).unwrap()).unwrap();
-    lab.ask(&["apply", "--yes", &path.display().to_string()])
+    lab.ask(&["apply", option, &path.display().to_string()])
 }
 
 fn set_delay(lab: &TestCluster, delay: Duration) {
@@ -47,8 +47,10 @@ async fn region_is_refused_for_distant_sites_and_applied_for_near_ones() {
     };
     set_delay(&lab, Duration::from_millis(120));
     wait_for_measurements(&lab, "the distance", is_too_far);
-    let refused = apply(&lab, Profile::Region);
-    assert!(refused.code != 0 && refused.err.contains("too long for a heartbeat of 75ms"), "{refused:?}");
+    for option in ["--yes", "--force"] {
+        let refused = apply(&lab, Profile::Region, option);
+        assert!(refused.code != 0 && refused.err.contains("too long for a heartbeat of 75ms"), "{refused:?}");
+    }
 
     set_delay(&lab, Duration::ZERO);
     wait_for_measurements(&lab, "renewals and a short distance", |measured| {
@@ -57,7 +59,7 @@ async fn region_is_refused_for_distant_sites_and_applied_for_near_ones() {
     });
     for (count, profile) in [(1, Profile::Region), (2, Profile::Wan)] {
         retry("the change", SOON, || {
-            Some(apply(&lab, profile)).filter(|it| it.code == 0).ok_or(String::new())
+            Some(apply(&lab, profile, "--yes")).filter(|it| it.code == 0).ok_or(String::new())
         });
         wait_for_changes(&mut lab, count);
     }

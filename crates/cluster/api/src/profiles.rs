@@ -44,7 +44,8 @@ pub(crate) fn assess(checks: &[v1::HostCheck]) -> Vec<v1::ProfileAssessment> {
         ];
         let exceeded = limits.into_iter().find_map(|(fit, worst, limit)| {
             let (_, what) = worst.as_ref().filter(|(time, _)| *time > limit)?;
-            Some((fit, format!("{what}, and should stay within {} ms", limit.as_millis())))
+            let verb = if fit == ProfileFit::TooShort { "must" } else { "should" };
+            Some((fit, format!("{what}, and {verb} stay within {} ms", limit.as_millis())))
         });
         let (fit, reason) = exceeded.unwrap_or((ProfileFit::Fits, String::new()));
         v1::ProfileAssessment { profile: profile.to_string(), fit: fit.into(), reason }

@@ -1,5 +1,5 @@
 //! The owner's side of the lease protocol: a pure state machine that decides when a node may serve a floating
-//! IP and when it must stop. See `docs/how-it-works.md`.
+//! IP and when it must stop. See `docs/explanation/how-it-works.md`.
 
 pub(crate) mod manager;
 pub(crate) mod messages;
@@ -8,7 +8,7 @@ use messages::{Release, ReleaseSource, Renewal, RenewalRefusal};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_model::{
-    BootTime, DisabledRule, DisabledRules, FloatingIpName, Incarnation, NodeId, Owner, Timing, Token,
+    BootTime, DisabledRule, DisabledRules, FloatingIpName, Incarnation, NodeId, Owner, Profile, Timing, Token,
 };
 
 /// Number of floating IPs from which their renewals are aligned.
@@ -189,6 +189,7 @@ impl LeaseClient {
         if !ignores {
             self.expire(now, &mut out);
         }
+        self.measure_lapse(now, &input);
         match input {
             LeaseClientInput::State { owner } => self.state(owner.as_ref(), &mut out),
             LeaseClientInput::Granted { token, seq, lease } => self.granted(now, token, seq, lease, &mut out),
@@ -205,6 +206,18 @@ impl LeaseClient {
         }
         self.send(now, &mut out);
         out
+    }
+
+    /// Measures a stall that has cost the lease. It ends with the first news from the cluster.
+    fn measure_lapse(&mut self, now: BootTime, input: &LeaseClientInput) {
+        use LeaseClientInput::{NewLeader, Refused, State};
+        if matches!((self.phase, input), (Phase::Acquiring { .. }, NewLeader | Refused { .. } | State { .. }))
+            && let Some(due) = self.due.take()
+        {
+            // An outage that no profile would bridge tells no profile from another.
+            let longest = Timing::of(Profile::Wan).renewal_delay_max();
+            self.renewal_delay = Some(now.since(due)).filter(|delay| *delay <= longest);
+        }
     }
 
     fn expire(&mut self, now: BootTime, out: &mut Vec<LeaseClientAction>) {

@@ -62,9 +62,12 @@ pub(crate) fn ago(unix_ms: u64) -> String {
     if unix_ms == 0 {
         return String::new();
     }
-    let at = SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms);
-    let ago = now().duration_since(at).unwrap_or_default();
-    format_duration(Duration::from_secs(ago.as_secs())).to_string()
+    format_duration(Duration::from_secs(age(unix_ms).as_secs())).to_string()
+}
+
+/// Returns the time elapsed since a timestamp; zero if that lies in the future.
+pub(crate) fn age(unix_ms: u64) -> Duration {
+    now().duration_since(SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms)).unwrap_or_default()
 }
 
 #[cfg(not(test))]

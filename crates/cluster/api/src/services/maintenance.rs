@@ -111,7 +111,7 @@ impl MaintenanceService for Service {
         &self,
         request: Request<v1::ApplySpecRequest>,
     ) -> Result<Response<v1::ApplySpecResponse>, Status> {
-        let asks_hosts = !request.get_ref().force && self.0.may_try_spec(&request).is_ok();
+        let asks_hosts = self.0.may_try_spec(&request).is_ok();
         let (caller, given, request) = self.0.change(request, Role::Admin)?;
         let _turn = if given.dry_run { Some(self.0.spec_check.lock().await) } else { None };
         let wanted = self.parse_spec(&request.spec_json)?;
@@ -121,7 +121,7 @@ impl MaintenanceService for Service {
         }
         if asks_hosts {
             self.0.backend.require_leader()?;
-            if let Some(refusal) = self.unservable(&wanted).await {
+            if let Some(refusal) = self.unservable(&wanted, request.force).await {
                 return Err(ApiError::new(ErrorReason::RuleForbids, refusal).into());
             }
         }
@@ -150,17 +150,17 @@ impl MaintenanceService for Service {
         let (revision, spec_revision) = (state.revision.0, state.spec_revision.0);
         let changes = spec_changes(&state, &wanted);
         let mut warnings: Vec<_> = validate::warnings(&wanted).iter().map(ToString::to_string).collect();
-        let asks_hosts = !request.get_ref().force && self.0.may_try_spec(&request).is_ok();
+        let (force, asks_hosts) = (request.get_ref().force, self.0.may_try_spec(&request).is_ok());
         let is_relevant = |former: &&Arc<ClusterSpec>| {
-            may_stop_service(former, &wanted)
-                || former.upstreams != wanted.upstreams
+            let needs_probes = former.upstreams != wanted.upstreams
                 || former.health != wanted.health
-                || former.nodes != wanted.nodes
+                || former.nodes != wanted.nodes;
+            may_be_refused(former, &wanted, force) || (needs_probes && !force)
         };
         let asks_hosts = asks_hosts && state.wanted_spec().as_ref().is_some_and(is_relevant);
         let checks = if asks_hosts { self.ask_hosts(&wanted).await } else { Vec::new() };
         let former = state.wanted_spec();
-        let unservable = former.and_then(|former| refusal_by_hosts(former, &wanted, &checks));
+        let unservable = former.and_then(|former| refusal_by_hosts(former, &wanted, &checks, force));
         warnings
             .extend(former.and_then(|former| profiles::warning(&former.timing(), &wanted.timing(), &checks)));
         warnings.extend(hosts::failed_probes(&wanted, &checks));
@@ -200,12 +200,12 @@ impl Service {
     }
 
     /// Asks the nodes about a change of addresses, certificates or timings. Returns the refusal if none could serve or lead.
-    async fn unservable(&self, wanted: &ClusterSpec) -> Option<String> {
+    async fn unservable(&self, wanted: &ClusterSpec, force: bool) -> Option<String> {
         let former = self.0.backend.local_state().wanted_spec().cloned()?;
-        if !may_stop_service(&former, wanted) {
+        if !may_be_refused(&former, wanted, force) {
             return None;
         }
-        refusal_by_hosts(&former, wanted, &self.ask_hosts(wanted).await)
+        refusal_by_hosts(&former, wanted, &self.ask_hosts(wanted).await, force)
     }
 
     async fn ask_hosts(&self, wanted: &ClusterSpec) -> Vec<v1::HostCheck> {
@@ -216,14 +216,21 @@ impl Service {
 }
 
 /// Whether the change is of a kind that the hosts may refuse.
-fn may_stop_service(former: &ClusterSpec, wanted: &ClusterSpec) -> bool {
-    (&former.floating_ips, &former.certificates) != (&wanted.floating_ips, &wanted.certificates)
-        || former.timing() != wanted.timing()
+fn may_be_refused(former: &ClusterSpec, wanted: &ClusterSpec, force: bool) -> bool {
+    let changes_service =
+        (&former.floating_ips, &former.certificates) != (&wanted.floating_ips, &wanted.certificates);
+    (changes_service && !force) || former.timing() != wanted.timing()
 }
 
-fn refusal_by_hosts(former: &ClusterSpec, wanted: &ClusterSpec, checks: &[v1::HostCheck]) -> Option<String> {
-    hosts::unservable(wanted, checks)
-        .or_else(|| profiles::refusal(&former.timing(), &wanted.timing(), checks))
+/// `force` does not pass a heartbeat that is too short. Without a leader, no later change could correct it.
+fn refusal_by_hosts(
+    former: &ClusterSpec,
+    wanted: &ClusterSpec,
+    checks: &[v1::HostCheck],
+    force: bool,
+) -> Option<String> {
+    let unservable = hosts::unservable(wanted, checks).filter(|_| !force);
+    unservable.or_else(|| profiles::refusal(&former.timing(), &wanted.timing(), checks))
 }
 
 fn spec_changes(state: &State, wanted: &ClusterSpec) -> Vec<v1::SpecChange> {

@@ -1,4 +1,4 @@
-//! The leader's side of the lease protocol: decides which owner may keep serving. See `docs/how-it-works.md`.
+//! The leader's side of the lease protocol: decides which owner may keep serving. See `docs/explanation/how-it-works.md`.
 
 use super::messages::{Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal};
 use crate::input::{CallId, ProposalId, QuorumRoundError, RoundId};
@@ -220,7 +220,9 @@ impl LeaseManager {
         let silent_for = self.last_grant(&renewal.ip, renewal.token).map(|last| now.since(last));
         self.note_grant(now, timing, &renewal);
         grant_outcome.answers.push((call, RenewalAnswer::Granted { seq: renewal.seq, lease: timing.lease }));
-        if let Some(silent_for) = silent_for.filter(|silent_for| *silent_for > timing.lease / 2) {
+        // After a change to a shorter lease, the owner may still renew at its former pace.
+        let lease = state.lease_bound().lease.max(timing.lease);
+        if let Some(silent_for) = silent_for.filter(|silent_for| *silent_for > lease / 2) {
             let Renewal { ip, node: owner, token, .. } = renewal;
             grant_outcome.near_failover.push(NearFailover { ip, owner, token, silent_for });
         }

@@ -4,8 +4,8 @@ use crate::cluster::{Cluster, GRA_1, ip, move_request};
 use std::time::Duration;
 use twinsite_controller::in_memory::release;
 use twinsite_controller::{
-    CallId, ControllerEffect, Input, LeaseClient, LeaseClientAction, LeaseClientInput, OperatorAction,
-    OperatorRequest, ReleaseSource, RenewalAnswer,
+    CallId, ControllerEffect, Input, LeaseClient, LeaseClientAction, LeaseClientInput, Notice,
+    OperatorAction, OperatorRequest, ReleaseSource, RenewalAnswer,
 };
 use twinsite_model::{
     BootTime, Command, DisabledRule, DisabledRules, Incarnation, MoveKind, MoveTarget, Owner, Profile,
@@ -40,6 +40,21 @@ fn every_lease_rule_holds_and_is_needed() {
         DisabledRules::set_for_thread(Some(fault));
         assert!(!holds(), "{fault:?} is not noticed");
     }
+}
+
+#[test]
+fn the_former_pace_of_renewals_is_no_near_failover() {
+    let mut cluster = Cluster::new(|spec| spec.profile = Profile::Wan);
+    cluster.run(Duration::from_secs(5));
+    cluster.silent.insert(GRA_1);
+    cluster.run(Timing::of(Profile::Wan).renew);
+    let mut spec = cluster.core.state.spec.clone().unwrap();
+    std::sync::Arc::make_mut(&mut spec).profile = Profile::Lan;
+    cluster.request(OperatorAction::Propose(Command::ApplySpec { spec })).unwrap();
+    cluster.silent.clear();
+    cluster.run(Duration::from_secs(1));
+    assert_eq!(cluster.owner_node(), Some(GRA_1));
+    assert!(!cluster.notices.iter().any(|notice| matches!(notice, Notice::NearlyMoved { .. })));
 }
 
 /// Shortens the lease from 3 s to 850 ms, and lets another leader take over `after` that.
@@ -194,6 +209,18 @@ fn a_lost_renewal_counts_as_a_delay_and_an_election_does_not() {
     assert_eq!(grant(&mut holder, 135, 3), Some(Duration::from_millis(110)));
     holder.step(at(290), LeaseClientInput::NewLeader);
     assert_eq!(grant(&mut holder, 300, 4), None);
+}
+
+#[test]
+fn a_stall_that_costs_the_lease_counts_as_a_delay_and_a_long_outage_does_not() {
+    for (back_at, expected) in [(1_200, Some(Duration::from_millis(1_175))), (60_000, None)] {
+        for news in [LeaseClientInput::NewLeader, LeaseClientInput::State { owner: None }] {
+            let (mut holder, _) = holder();
+            holder.step(at(300), LeaseClientInput::Tick);
+            holder.step(at(back_at), news);
+            assert_eq!(holder.take_renewal_delay(), expected);
+        }
+    }
 }
 
 fn lease_counts_from_the_request() -> bool {

@@ -137,7 +137,7 @@ fn show(
             print_timing(timing, &rules)?;
         }
         match measured {
-            Some(Ok(measured)) => crate::output::line(&format!("\n{}", measured.text()))?,
+            Some(Ok(measured)) => crate::output::line(&format!("\n{}", measured.text(timing)))?,
             Some(Err(error)) => {
                 crate::output::line(&format!("\nNo measurements of a running cluster: {error}"))?;
             }

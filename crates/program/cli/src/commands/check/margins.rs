@@ -3,12 +3,12 @@
 use crate::commands::arguments::ClientArguments;
 use crate::commands::connect::{agreed_spec, connect, enter_cluster_namespace};
 use crate::error::CliError;
-use crate::output;
+use crate::{format, output};
 use serde_json::{Value, json};
 use std::time::Duration;
-use twinsite_api::v1::{self, ProfileFit};
+use twinsite_api::v1::{self, MoveReason, ProfileFit};
 use twinsite_diagnostics::one_line;
-use twinsite_model::Profile;
+use twinsite_model::{Profile, Timing};
 
 /// Time in which the rare stalls of a network or a host show.
 const ENOUGH: Duration = Duration::from_hours(7 * 24);
@@ -16,6 +16,10 @@ const ENOUGH: Duration = Duration::from_hours(7 * 24);
 /// The measurements of a running cluster.
 pub(super) struct Measurements {
     in_use: Profile,
+    /// The timings in force, with the values of `[timing]`.
+    timing: Timing,
+    /// Number of failovers from a lost owner within [`ENOUGH`].
+    lost_owners: usize,
     checked: v1::CheckHostsResponse,
 }
 
@@ -25,7 +29,13 @@ impl Measurements {
         crate::runtime::runtime()?.block_on(async {
             let client = connect(arguments)?;
             let checked = client.check_hosts(v1::CheckHostsRequest::default(), Duration::ZERO).await?;
-            Ok(Self { in_use: agreed_spec(&client).await?.profile, checked })
+            let is_recent_loss = |operation: &&v1::Operation| {
+                matches!(operation.reason(), MoveReason::OwnerSilent | MoveReason::OwnerReleased)
+                    && format::age(operation.ended_ms) < ENOUGH
+            };
+            let lost_owners = client.operations().await?.iter().filter(is_recent_loss).count();
+            let spec = agreed_spec(&client).await?;
+            Ok(Self { in_use: spec.profile, timing: spec.timing(), lost_owners, checked })
         })
     }
 
@@ -47,6 +57,18 @@ impl Measurements {
             let period = rounded(period);
             caveats.push(format!("the renewals cover only {period}; rare stalls need a week to show, and a restart forgets them"));
         }
+        if self.lost_owners > 0 {
+            caveats.push(format!(
+                "failovers from a lost owner in the last week: {}; a stall that ends a node is not measured, so read `twinsite events` before you shorten the lease",
+                self.lost_owners
+            ));
+        }
+        if self.timing != Timing::of(self.in_use) {
+            caveats.push(
+                "`[timing]` changes the profile in use; the fits are those of the unchanged profiles"
+                    .to_owned(),
+            );
+        }
         let silent = self.checked.hosts.iter().filter(|host| host.margins.is_none());
         let silent: Vec<_> = silent.map(|host| host.node_name.as_str()).collect();
         if !silent.is_empty() {
@@ -64,7 +86,8 @@ impl Measurements {
         caveats
     }
 
-    pub(super) fn text(&self) -> String {
+    /// `shown` are the timings whose inequalities stand above the text.
+    pub(super) fn text(&self, shown: &Timing) -> String {
         if self.checked.profiles.is_empty() {
             return "The nodes have no measurements yet; they are new, or run an older version.".to_owned();
         }
@@ -104,6 +127,9 @@ impl Measurements {
             }
         };
         let mut text = format!("{nodes}\n\n{profiles}\n\nThe cluster uses `{}`. {verdict}", self.in_use);
+        if *shown != self.timing {
+            text += "\nnote: the inequalities above are not this cluster's; on a host, add `--config /etc/twinsite/node.toml`";
+        }
         for caveat in self.caveats() {
             text += &format!("\nnote: {}", one_line(&caveat));
         }
@@ -204,6 +230,8 @@ mod tests {
             ],
             ..v1::CheckHostsResponse::default()
         };
-        insta::assert_snapshot!(Measurements { in_use: Profile::Wan, checked }.text());
+        let [lan, _, wan] = Profile::ALL.map(Timing::of);
+        let measurements = Measurements { in_use: Profile::Wan, timing: wan, lost_owners: 2, checked };
+        insta::assert_snapshot!(measurements.text(&lan));
     }
 }
