@@ -177,7 +177,7 @@ tests:
           - { labels: '{alertname="TwinsiteNobodyAnswers"}', value: 1 }
           - { labels: '{alertname="TwinsiteNodeDown"}', value: 1 }
 
-  # The query from docs/redis.md.
+  # The query from docs/guides/redis.md.
   - name: how many bytes replicas of a managed Redis are behind
     interval: 15s
     input_series:

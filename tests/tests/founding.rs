@@ -11,6 +11,7 @@ mod operate;
 mod services;
 mod situations;
 mod traffic;
+pub(crate) mod tutorial;
 mod two_sites;
 
 use hosts::{DESK, HOSTS, Hosts};

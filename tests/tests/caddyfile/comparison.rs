@@ -183,7 +183,7 @@ async fn caddy_and_twinsite_answer_alike() {
 
 #[test]
 fn each_allowed_difference_is_documented() {
-    let page = include_str!("../../../docs/migration.md");
+    let page = include_str!("../../../docs/guides/migration.md");
     for difference in DIFFERENCES {
         assert!(page.contains(&format!("\n| {} |", difference.name)), "{}", difference.name);
     }

@@ -32,7 +32,7 @@ fn incarnations(status: &Value) -> Vec<Value> {
 
 #[test]
 fn the_page_of_limits_has_the_values_of_the_program() {
-    let page = include_str!("../../../docs/limits.md");
+    let page = include_str!("../../../docs/reference/limits.md");
     for (row, limit) in [
         ("size of the specification as JSON", SPEC_BYTES_MAX),
         ("nodes", *NODES.end()),

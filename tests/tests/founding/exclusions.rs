@@ -31,7 +31,7 @@ fn serials(sites: &TwoSites) -> Vec<String> {
 }
 
 #[test]
-fn kept_connections_outlast_a_renewal_and_end_with_their_carrier() {
+fn kept_connections_outlast_a_renewal_and_end_with_their_keeper() {
     if !are_possible() {
         return;
     }

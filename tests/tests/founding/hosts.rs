@@ -36,6 +36,7 @@ case "$1 $2" in
 "enable --now") shift 2 ;;
 "restart twinsite-guardian") [ $# = 2 ] && stop twinsite-guardian || stop; shift ;;
 "stop "*) stop; exit ;;
+"kill --signal=KILL") exec kill -KILL "$(cat /run/twinsite/$3.pid)" ;;
 "reload twinsite-node")
   result=$(twinsite $(sed -n 's/^ExecReload=[^ ]*twinsite //p' "$UNITS/twinsite-node.service")) || exit 1
   echo "$result" | sed 's/^[^0-9]*//; s/;.*//' >/run/twinsite/twinsite-node.pid; exit ;;

@@ -1,4 +1,4 @@
-//! Types every command in the shell blocks of `docs/operate.md`, on a cluster that the setup guide created.
+//! Types every command in the shell blocks of the guides for operators, on a cluster that the setup guide created.
 
 use super::hosts::{self, DESK, HOSTS, Hosts, SPARE};
 use super::{SOON, commands};
@@ -6,9 +6,18 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use twinsite_tests::{retry, shell_lines};
 
-const PAGE: &str = include_str!("../../../docs/operate.md");
+const PAGES: &str = concat!(
+    include_str!("../../../docs/reference/files.md"),
+    include_str!("../../../docs/guides/status.md"),
+    include_str!("../../../docs/guides/moves.md"),
+    include_str!("../../../docs/guides/changes.md"),
+    include_str!("../../../docs/guides/upgrade.md"),
+    include_str!("../../../docs/guides/hosts.md"),
+    include_str!("../../../docs/guides/recovery.md"),
+    include_str!("../../../docs/guides/access.md"),
+);
 
-/// An operator who follows the page.
+/// An operator who follows the guides.
 struct Operator {
     hosts: Hosts,
     /// The guide's commands that start a host.
@@ -17,11 +26,11 @@ struct Operator {
 }
 
 impl Operator {
-    /// Returns the shortest line of the page that starts with these words.
+    /// Returns the shortest line of the guides that starts with these words.
     #[track_caller]
     fn line(&mut self, start: &str) -> &'static str {
-        let found = shell_lines(PAGE).filter(|line| line.starts_with(start)).min_by_key(|line| line.len());
-        let line = found.unwrap_or_else(|| panic!("the page has no command `{start}`"));
+        let found = shell_lines(PAGES).filter(|line| line.starts_with(start)).min_by_key(|line| line.len());
+        let line = found.unwrap_or_else(|| panic!("the guides have no command `{start}`"));
         self.untyped.remove(line);
         line
     }
@@ -37,7 +46,7 @@ impl Operator {
         self.hosts.run(DESK, &command)
     }
 
-    /// Types a line of the page, with values for its placeholders.
+    /// Types a line of the guides, with values for its placeholders.
     #[track_caller]
     fn types(&mut self, start: &str, values: &[(&str, &str)]) -> String {
         let line =
@@ -189,7 +198,7 @@ impl Operator {
 }
 
 #[test]
-fn the_operators_page_works_as_typed() {
+fn the_guides_for_operators_work_as_typed() {
     if !hosts::are_possible() {
         return;
     }
@@ -197,7 +206,7 @@ fn the_operators_page_works_as_typed() {
     let [_, found, _, bring, start, ask] = commands("## From servers to a cluster").try_into().unwrap();
     hosts.run(DESK, &(found + &bring));
     hosts.start_all(&start, &ask);
-    let mut operator = Operator { hosts, start, untyped: shell_lines(PAGE).collect() };
+    let mut operator = Operator { hosts, start, untyped: shell_lines(PAGES).collect() };
     operator.every_day();
     operator.change_the_specification();
     operator.manage_certificates();

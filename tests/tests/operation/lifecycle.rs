@@ -3,17 +3,19 @@
 
 mod field;
 
+use crate::founding::tutorial::{TUTORIAL_HOSTS, type_tutorial};
 use field::{DESK, FLOATING, Field};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use twinsite_tests::{DebianContainer, require, retry, skip};
 
-const MANUAL: [&str; 4] = [
+const MANUAL: [&str; 5] = [
     include_str!("../../../HA_SETUP.md"),
-    include_str!("../../../docs/operate.md"),
-    include_str!("../../../docs/alarms.md"),
-    include_str!("../../../docs/redis.md"),
+    include_str!("../../../docs/guides/hosts.md"),
+    include_str!("../../../docs/guides/recovery.md"),
+    include_str!("../../../docs/guides/monitoring.md"),
+    include_str!("../../../docs/guides/redis.md"),
 ];
 const SOON: Duration = Duration::from_secs(90);
 const PASSWORD: &str = "not-very-secret";
@@ -302,4 +304,25 @@ fn a_cluster_outlives_all_its_hosts_by_the_manual() {
     operator.copy_and_start(&operator.field.type_in("twinsite restore --folder meet"));
     operator.verify("restored", "wit-1");
     assert_eq!(operator.status()["generation"], 3);
+}
+
+#[test]
+fn the_tutorial_works_with_the_package() {
+    let Some(root) = DebianContainer::root() else {
+        return skip("there is no Debian to try it on; `cargo xtask accept packages` makes one, as root");
+    };
+    if require("pebble").is_none() || require("curl").is_none() {
+        return;
+    }
+    let mut field = Field::new(root);
+    for address in TUTORIAL_HOSTS {
+        field.boot(address);
+    }
+    type_tutorial(|host, commands| {
+        let output = match host {
+            Some(host) => field.host(host).run(&format!("set -e; cd /root\n{commands}")),
+            None => field.try_out(commands),
+        };
+        if output.code == 0 { Ok(output.out) } else { Err(format!("{commands}: {output:?}")) }
+    });
 }

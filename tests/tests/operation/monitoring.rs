@@ -69,7 +69,7 @@ fn scrape(address: SocketAddr) -> String {
         "{head}"
     );
     for name in page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
-        assert!(page.contains(&format!("# HELP {name} ")), "{name} is missing in docs/metrics.md");
+        assert!(page.contains(&format!("# HELP {name} ")), "{name} is missing in docs/reference/metrics.md");
     }
     page.to_owned()
 }
@@ -175,6 +175,9 @@ fn every_metric_in_the_sources_has_a_description() {
     let names = String::from_utf8(grep.output().unwrap().stdout).unwrap();
     assert!(names.lines().count() > 50, "{names}");
     for name in names.lines() {
-        assert!(include_str!("../../../docs/metrics.md").contains(&format!("| `{name}` |")), "{name}");
+        assert!(
+            include_str!("../../../docs/reference/metrics.md").contains(&format!("| `{name}` |")),
+            "{name}"
+        );
     }
 }

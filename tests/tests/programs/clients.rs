@@ -1,4 +1,4 @@
-//! Clients in other languages: the examples of `docs/api.md`, and the sessions in `tests/api-clients`.
+//! Clients in other languages: the examples of `docs/reference/api.md`, and the sessions in `tests/api-clients`.
 #![allow(clippy::print_stdout, reason = "a test prints what it measured")]
 
 use super::{SOON, cluster, leader_and_followers};
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use twinsite_tests::{TestCluster, installed_scripts, owner, require, retry, run_command};
 
-const MANUAL: &str = include_str!("../../../docs/api.md");
+const MANUAL: &str = include_str!("../../../docs/reference/api.md");
 
 /// A folder with a certificate as the manual names it, below the installed packages.
 struct ClientFolder {

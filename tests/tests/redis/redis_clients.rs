@@ -179,11 +179,11 @@ async fn every_client_that_works_at_redis_works_at_the_endpoint() {
         "| redis-py {} | |",
         PYTHON_VERSIONS.replace("redis==", "").trim().replace('\n', ", ")
     ));
-    let is_documented = rows.iter().all(|row| include_str!("../../../docs/redis.md").contains(row));
+    let is_documented = rows.iter().all(|row| include_str!("../../../docs/guides/redis.md").contains(row));
     // The pairs that work depend on the version of Node.js.
     let node = Command::new("node").arg("--version").output().unwrap().stdout;
     println!("{}{}", String::from_utf8_lossy(&node), rows.join("\n"));
-    assert!(is_documented || !node.starts_with(b"v20."), "docs/redis.md needs the table above");
+    assert!(is_documented || !node.starts_with(b"v20."), "docs/guides/redis.md needs the table above");
 }
 
 #[tokio::test(flavor = "multi_thread")]

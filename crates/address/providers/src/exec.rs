@@ -1,4 +1,4 @@
-//! Routes an address through a program that the operator supplies. `docs/providers.md` describes its requests and responses.
+//! Routes an address through a program that the operator supplies. `docs/guides/providers.md` describes its requests and responses.
 //!
 //! Each request starts the program in a new process group. The whole group is killed on a timeout, on too
 //! much output, or when the caller cancels.

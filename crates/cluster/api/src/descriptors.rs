@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn the_manual_lists_every_method() {
-        let manual = include_str!("../../../../docs/api.md");
+        let manual = include_str!("../../../../docs/reference/api.md");
         for service in POOL.services() {
             for method in service.methods() {
                 assert!(manual.contains(&format!("`{}`", method.name())), "{}", method.name());

@@ -294,7 +294,7 @@ mod tests {
 
     #[test]
     fn the_manual_lists_every_reason() {
-        let manual = include_str!("../../../../docs/api.md");
+        let manual = include_str!("../../../../docs/reference/api.md");
         for reason in ErrorReason::ALL {
             assert!(manual.contains(&format!("`{}`", reason.as_str())), "{reason:?}");
         }

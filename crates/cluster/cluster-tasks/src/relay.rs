@@ -1,26 +1,26 @@
 //! Keeps TCP connections through a planned move or a reload.
 //!
-//! The process that accepted a connection keeps its socket, and becomes its *carrier*. The *forwarder* of the address's
+//! The process that accepted a connection keeps its socket, and becomes its *keeper*. The *forwarder* of the address's
 //! owner relays the packets in both directions. So only the owner ever sends from the address, through its own fence.
 //!
 //! ```text
-//! client ◄──► owner's kernel ◄──► forwarder ◄── link ──► carrier ◄──► bound socket ◄──► proxy
+//! client ◄──► owner's kernel ◄──► forwarder ◄── link ──► keeper ◄──► bound socket ◄──► proxy
 //! ```
 //!
-//! A carrier links to every possible owner, itself included. A later move or failover therefore needs no further step.
-//! The carrier replaces a link that closes or falls silent. If no link works for a lease, or the packets do not arrive
-//! beyond it, the carrier aborts the sockets, and the owner resets the clients.
+//! A keeper links to every possible owner, itself included. A later move or failover therefore needs no further step.
+//! The keeper replaces a link that closes or falls silent. If no link works for a lease, or the packets do not arrive
+//! beyond it, the keeper aborts the sockets, and the owner resets the clients.
 //! After a renewal of either certificate, a new link replaces the old one, which a withdrawal would close.
 
 mod addresses;
 mod blockage;
 mod calls;
-mod carrier;
 mod delivery;
 mod forwarder;
 mod grants;
 mod handover;
 mod ice_checks;
+mod keeper;
 mod link;
 mod packet;
 #[cfg(test)]
@@ -28,10 +28,10 @@ mod tests;
 
 pub use addresses::can_keep;
 pub use calls::{CallClients, CallTunnel};
-pub use carrier::KeptSocket;
 pub use delivery::RelayEnd;
 pub use forwarder::RelayKernel;
 pub use handover::{ClientSockets, HandoverError};
+pub use keeper::KeptSocket;
 pub use link::{FlowChange, ForwarderStatus, RelayChannel, RelayMessage};
 pub use packet::{TcpHeader, model_packet};
 
@@ -40,11 +40,11 @@ use crate::address::floating_ip_driver::FloatingIpHandles;
 use crate::runtime::NodeRuntime;
 use crate::supervise::record_success;
 use addresses::AddressRoles;
-use carrier::{Carrier, Peer};
 use forwarder::Forwarder;
 use futures_util::future::BoxFuture;
 use grants::Grants;
 use handover::Handovers;
+use keeper::{Keeper, Peer};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -87,7 +87,7 @@ struct Inner {
     sockets: Arc<dyn ClientSockets>,
     roles: AddressRoles,
     timeout: Mutex<Duration>,
-    carrier: Mutex<Carrier>,
+    keeper: Mutex<Keeper>,
     forwarder: Mutex<Forwarder>,
     handovers: Mutex<Handovers>,
     /// The peers to which a link is being opened, or has just failed.
@@ -111,7 +111,7 @@ impl Relay {
             sockets,
             roles,
             timeout: Mutex::new(TIMEOUT_MIN),
-            carrier: Mutex::default(),
+            keeper: Mutex::default(),
             handovers: Mutex::default(),
             dialling: Mutex::default(),
             refusals: Mutex::default(),
@@ -154,13 +154,13 @@ impl Relay {
 
     /// Whether a link from before [`Self::renew_links`] is still open.
     pub fn has_outdated_links(&self) -> bool {
-        let as_carrier = self.0.carrier.lock().has_outdated_links(&self.0.roles);
-        as_carrier || self.0.forwarder.lock().has_outdated_links()
+        let as_keeper = self.0.keeper.lock().has_outdated_links(&self.0.roles);
+        as_keeper || self.0.forwarder.lock().has_outdated_links()
     }
 
     /// Returns the number of connections that this process carries.
     pub fn carried(&self) -> usize {
-        self.0.carrier.lock().count()
+        self.0.keeper.lock().count()
     }
 
     /// Whether any process's connections depend on this one, or did so in the last seconds.
@@ -171,7 +171,7 @@ impl Relay {
     /// Returns the likely cause and the remedy, if the packets of kept connections did not pass this host.
     pub fn fault(&self) -> Option<&'static str> {
         Some(match self.0.faults.lock().first()? {
-            RelayEnd::Carrier => {
+            RelayEnd::Keeper => {
                 "kept connections got no packets through its device twrelay*, and were reset; let its firewall accept established connections there"
             }
             RelayEnd::Owner => {
@@ -187,7 +187,7 @@ impl Relay {
         all.into_iter().flat_map(|checks| checks.newer_than(now - CALL_TIME)).cloned().collect()
     }
 
-    /// Whether a carrier has listed this connection.
+    /// Whether a keeper has listed this connection.
     pub fn diverts(&self, flow: Flow) -> bool {
         self.0.forwarder.lock().diverts(flow)
     }
@@ -195,7 +195,7 @@ impl Relay {
     /// Takes a packet from the kernel: a reply from a bound socket, or a client's diverted packet.
     pub fn dispatch(&self, packet: &[u8], now: BootTime) {
         let Some(header) = TcpHeader::parse(packet) else { return };
-        let is_reply = self.0.carrier.lock().send(&header, packet, now);
+        let is_reply = self.0.keeper.lock().send(&header, packet, now);
         if !is_reply {
             self.0.forwarder.lock().forward(&header, packet, now);
         }
@@ -206,25 +206,25 @@ impl Relay {
         self.0.forwarder.lock().own_checks.insert(check, now);
     }
 
-    /// Keeps the carrier's links open, and runs all timers. Never returns.
+    /// Keeps the keeper's links open, and runs all timers. Never returns.
     pub async fn run<M: NodeRuntime>(self, dialer: Arc<dyn RelayDialer>) {
         let mut cleaned_at = M::boot_now();
         loop {
             let now = M::boot_now();
             if now.since(cleaned_at) >= CLEAN_INTERVAL {
                 cleaned_at = now;
-                self.0.carrier.lock().expire(now, self.timeout());
-                self.0.carrier.lock().abort_stalled();
+                self.0.keeper.lock().expire(now, self.timeout());
+                self.0.keeper.lock().abort_stalled();
                 self.0.forwarder.lock().repair();
                 if self.0.forwarder.lock().review_blockage(now) {
                     self.0.faults.lock().insert(RelayEnd::Owner);
                 }
             }
-            self.0.carrier.lock().watch(now, self.timeout());
+            self.0.keeper.lock().watch(now, self.timeout());
             self.0.forwarder.lock().tick(now);
             let peers = self.peers();
             for peer in &peers {
-                if !self.0.carrier.lock().is_linked(*peer, &self.0.roles)
+                if !self.0.keeper.lock().is_linked(*peer, &self.0.roles)
                     && self.0.dialling.lock().insert(*peer)
                 {
                     drop(M::spawn(self.clone().link::<M>(*peer, Arc::clone(&dialer))));
@@ -240,25 +240,20 @@ impl Relay {
         }
     }
 
-    /// Forwards for one carrier until its link ends, or it is no candidate of any address. `began` is the time at which
+    /// Forwards for one keeper until its link ends, or it is no candidate of any address. `began` is the time at which
     /// the connection was accepted, and `None` within this process.
-    pub async fn serve<M: NodeRuntime>(
-        self,
-        channel: RelayChannel,
-        carrier: NodeId,
-        began: Option<BootTime>,
-    ) {
-        let (id, outbox) = self.0.forwarder.lock().connect(carrier, began);
+    pub async fn serve<M: NodeRuntime>(self, channel: RelayChannel, keeper: NodeId, began: Option<BootTime>) {
+        let (id, outbox) = self.0.forwarder.lock().connect(keeper, began);
         self.0.busy.notify_one();
         let receive = |message: RelayMessage| {
-            if began.is_some() && !self.0.roles.grants().allow_link(carrier) {
+            if began.is_some() && !self.0.roles.grants().allow_link(keeper) {
                 return false;
             }
             if !message.ice_checks.is_empty() {
                 self.0.busy.notify_one();
             }
             for (end, delivers) in &message.delivers {
-                self.record_delivery(*end, *delivers, carrier);
+                self.record_delivery(*end, *delivers, keeper);
             }
             let received = self.0.forwarder.lock().receive(id, message, M::boot_now());
             received.inspect_err(|error| tracing::warn!(%error, "connections cannot be relayed")).is_ok()
@@ -268,11 +263,11 @@ impl Relay {
         self.0.busy.notify_one();
     }
 
-    /// Takes a carrier's finding, if it is about this host.
-    fn record_delivery(&self, end: RelayEnd, delivers: bool, carrier: NodeId) {
-        let (mut faults, is_own) = (self.0.faults.lock(), carrier == self.0.me);
+    /// Takes a keeper's finding, if it is about this host.
+    fn record_delivery(&self, end: RelayEnd, delivers: bool, keeper: NodeId) {
+        let (mut faults, is_own) = (self.0.faults.lock(), keeper == self.0.me);
         match (end, delivers) {
-            (RelayEnd::Carrier, _) if !is_own => false,
+            (RelayEnd::Keeper, _) if !is_own => false,
             // A firewall knows the connections that began here, so they prove nothing about those of other hosts.
             (RelayEnd::Owner, true) if is_own => false,
             (_, true) => faults.remove(&end),
@@ -280,16 +275,16 @@ impl Relay {
         };
     }
 
-    /// Returns the forwarders that the carrier needs.
+    /// Returns the forwarders that the keeper needs.
     fn peers(&self) -> BTreeSet<Peer> {
-        let addresses: Vec<_> = self.0.carrier.lock().addresses().collect();
+        let addresses: Vec<_> = self.0.keeper.lock().addresses().collect();
         let is_other = |node: &NodeId| *node != self.0.me || self.0.roles.is_retiring();
         let grants = self.0.roles.grants();
         let nodes = addresses.iter().flat_map(|address| grants.candidates(*address)).filter(is_other);
         nodes.map(Peer::Node).chain(addresses.first().map(|_| Peer::Local)).collect()
     }
 
-    /// Runs one link of the carrier.
+    /// Runs one link of the keeper.
     async fn link<M: NodeRuntime>(self, peer: Peer, dialer: Arc<dyn RelayDialer>) {
         let began = (peer != Peer::Local).then(M::boot_now);
         let channel = match peer {
@@ -302,14 +297,14 @@ impl Relay {
         };
         let mut is_dialling = true;
         if let Some(channel) = channel {
-            let (id, outbox) = self.0.carrier.lock().connect(peer, began);
+            let (id, outbox) = self.0.keeper.lock().connect(peer, began);
             let mut checked_at = M::boot_now();
             let receive = |mut message: RelayMessage| {
                 if let Peer::Node(node) = peer {
                     self.0.roles.grants().restrict_forwarder(node, &mut message);
                 }
                 let (now, status) = (M::boot_now(), message.status.as_ref().map(|status| status.is_retiring));
-                let packets = self.0.carrier.lock().receive(id, message, now, self.timeout());
+                let packets = self.0.keeper.lock().receive(id, message, now, self.timeout());
                 for packet in &packets {
                     self.0.kernel.deliver(packet);
                 }
@@ -323,10 +318,10 @@ impl Relay {
                     return true;
                 }
                 checked_at = now;
-                self.peers().contains(&peer) && self.0.carrier.lock().successor(id).is_none()
+                self.peers().contains(&peer) && self.0.keeper.lock().successor(id).is_none()
             };
             channel.run::<M>(&outbox, self.timeout(), receive).await;
-            self.0.carrier.lock().disconnect(id);
+            self.0.keeper.lock().disconnect(id);
         }
         if is_dialling {
             self.0.refusals.lock().insert(peer);

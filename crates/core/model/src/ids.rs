@@ -216,7 +216,7 @@ macro_rules! number_type {
 }
 
 number_type! {
-    /// A node's Raft id. It is never reused: a new disk needs a new id. See `docs/how-it-works.md`.
+    /// A node's Raft id. It is never reused: a new disk needs a new id.
     NodeId
 }
 number_type! {
@@ -292,7 +292,7 @@ impl FromStr for Token {
 }
 
 /// The hash of a room name. Room names may be secret, so they never leave the process in clear text. See
-/// `docs/how-it-works.md`.
+/// `docs/explanation/how-it-works.md`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RoomKey(pub [u8; 16]);
 

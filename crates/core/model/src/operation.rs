@@ -1,4 +1,4 @@
-//! The journal of a floating IP's move (see `docs/how-it-works.md`). The replicated state records each step's
+//! The journal of a floating IP's move (see `docs/explanation/how-it-works.md`). The replicated state records each step's
 //! start and result, so that a new leader resumes where the old one stopped.
 
 use crate::ids::{FloatingIpName, Incarnation, NodeId, OperationId, Token};

@@ -4,7 +4,7 @@ use crate::ids::{FloatingIpName, Revision, UpstreamName};
 use std::fmt;
 use std::sync::Arc;
 
-/// The caller's idempotency key for a change, so that a retry is recognised. See `docs/api.md`.
+/// The caller's idempotency key for a change, so that a retry is recognised. See `docs/reference/api.md`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId {
     key: Arc<str>,

@@ -6,7 +6,7 @@ use std::ops::{Add, Sub};
 use std::time::Duration;
 
 /// Milliseconds since the Unix epoch on the leader's wall clock. It serves for display, expiries and windows,
-/// but safety never depends on it (see `docs/how-it-works.md`). Commands carry it, and only a
+/// but safety never depends on it (see `docs/explanation/safety.md`). Commands carry it, and only a
 /// correction sets the state's time back: see [`crate::State::wall`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(transparent)]

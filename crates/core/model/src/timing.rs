@@ -1,4 +1,4 @@
-//! The timing of the lease and of elections, and the inequalities between them. See `docs/how-it-works.md`.
+//! The timing of the lease and of elections, and the inequalities between them. See `docs/explanation/how-it-works.md`.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

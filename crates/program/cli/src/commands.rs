@@ -3,6 +3,8 @@
 pub mod administer;
 pub mod arguments;
 mod check;
+#[cfg(test)]
+mod command_reference;
 pub mod configure;
 mod confirm;
 mod connect;

@@ -865,14 +865,14 @@ pub struct LoadedCertificate {
     #[prost(uint64, tag = "3")]
     pub expires_ms: u64,
 }
-/// A message between the carrier of kept connections and a possible owner. It is no part of a gRPC call. Both exchange
+/// A message between the keeper of kept connections and a possible owner. It is no part of a gRPC call. Both exchange
 /// these on a TLS connection to the peer address with the protocol `twinsite-relay/1`, each after its length in four bytes.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RelayFrame {
-    /// From the carrier: changes of its list of connections, in order.
+    /// From the keeper: changes of its list of connections, in order.
     #[prost(message, repeated, tag = "1")]
     pub changes: ::prost::alloc::vec::Vec<RelayChange>,
-    /// From the carrier: the version of its list after these changes.
+    /// From the keeper: the version of its list after these changes.
     #[prost(uint64, optional, tag = "2")]
     pub version: ::core::option::Option<u64>,
     /// From the other node, after each change.
@@ -887,9 +887,9 @@ pub struct RelayFrame {
     /// The bytes of all packets that the sender has received on this connection. Versions before 0.17.0 omit it.
     #[prost(uint64, optional, tag = "6")]
     pub received_bytes: ::core::option::Option<u64>,
-    /// When the sender has found out: whether packets pass the carrier's host, and that of the other node.
+    /// When the sender has found out: whether packets pass the keeper's host, and that of the other node.
     #[prost(bool, optional, tag = "7")]
-    pub carrier_delivers: ::core::option::Option<bool>,
+    pub keeper_delivers: ::core::option::Option<bool>,
     #[prost(bool, optional, tag = "8")]
     pub owner_delivers: ::core::option::Option<bool>,
 }

@@ -45,7 +45,7 @@ pub use address::preflight::taken_ports;
 pub use address::provider_clients::{ProviderClients, ProviderSetupError};
 pub use address::providers::destination;
 pub use address::relay::relayed_addresses;
-pub use api::convert::explanation;
+pub use api::convert::{explanation, plan};
 pub use api::health::reported_health;
 pub use drills::coordinator::DrillCoordinator;
 pub use monitor::notifications::{SharedAlarmTracker, notification_text, problem_messages, test_message};

@@ -13,7 +13,6 @@ mod spec;
 pub(crate) use networks::{DOMAIN, InterfaceAddress};
 
 use crate::wan::{FloatingRelayedAddress, RelayedAddress};
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use twinsite_drill::scenario::topology::{ClusterShape, Family, NetworkMode, StoreChoice};
@@ -366,11 +365,6 @@ impl Layout {
             self.sites.iter().map(|from| self.seen_from(from, &node.site, own).ip()).collect();
         seen.dedup(); // in a lab it is the same from everywhere
         seen
-    }
-
-    /// Returns each node's site, by node name.
-    pub fn sites_by_node(&self) -> BTreeMap<NodeName, SiteName> {
-        self.nodes.iter().map(|node| (node.name.clone(), node.site.clone())).collect()
     }
 }
 

@@ -6,13 +6,13 @@ use twinsite_model::Profile;
 use twinsite_sim::cluster::simulate_loss;
 
 /// Time that one core needs for a simulated minute.
-const TIME_PER_MINUTE: Duration = Duration::from_secs(2);
+const TIME_PER_MINUTE: Duration = Duration::from_millis(500);
 
 /// Options of the simulation.
 #[derive(clap::Args)]
 pub(crate) struct LossOptions {
     /// Lost packets in each direction, in percent; may be given several times
-    #[arg(long, default_values_t = [1, 5, 10, 15, 20], value_parser = clap::value_parser!(u32).range(..=50))]
+    #[arg(long, default_values_t = [1, 3, 5, 10, 15], value_parser = clap::value_parser!(u32).range(..=50))]
     percent: Vec<u32>,
     /// Simulated time for each loss
     #[arg(long, default_value_t = 60)]

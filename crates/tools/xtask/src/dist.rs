@@ -13,6 +13,8 @@ use std::process::Command;
 
 /// Variable that names the counts of an earlier training. Trainings differ, so only equal counts give an equal program.
 const COUNTS_VARIABLE: &str = "TWINSITE_PROFDATA";
+/// Variable that names `llvm-profdata`, for a compiler that rustup cannot complete.
+const MERGER_VARIABLE: &str = "LLVM_PROFDATA";
 /// Cases of `twinsite-bench proxy` for the training.
 const CASES: &str =
     "small small-half 64k 10m small-tls 64k-tls small-h2 handshakes-browser ws-64 ws-16k ws-64-tls ws-open";
@@ -98,6 +100,9 @@ fn train(program: &Path, raw: &Path) -> Result<(), TaskError> {
 
 /// Finds the tool that merges counts, in the version of the compiler. Installs it if necessary.
 fn llvm_profdata() -> Result<PathBuf, TaskError> {
+    if let Some(given) = std::env::var_os(MERGER_VARIABLE) {
+        return Ok(given.into());
+    }
     let libraries = output(Command::new("rustc").args(["--print", "target-libdir"])).unwrap_or_default();
     let tool = Path::new(&libraries).with_file_name("bin/llvm-profdata");
     if !tool.is_file() {

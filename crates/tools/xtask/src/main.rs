@@ -12,6 +12,8 @@ mod drills;
 mod error;
 mod folders;
 mod fuzz;
+#[cfg(test)]
+mod links;
 mod lint;
 mod package;
 mod prerequisites;

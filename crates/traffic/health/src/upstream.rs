@@ -265,7 +265,7 @@ struct Probe {
     stop: CancellationToken,
 }
 
-/// What a probe remembers of its results.
+/// A probe's record of its results.
 struct ProbeHistory {
     judge: RiseFallCounter,
     responded_at: Instant,

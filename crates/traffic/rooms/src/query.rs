@@ -39,7 +39,7 @@ impl PlacementSource {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PlacementError {
     /// The room is new or must move, and this node does not know whether a quorum exists. Placing rooms
-    /// requires a known quorum (see `docs/how-it-works.md`).
+    /// requires a known quorum (see `docs/explanation/safety.md`).
     #[error("a new room cannot be placed while it is unknown whether a quorum exists")]
     QuorumUnknown,
     /// The room is new, and this node's rate limit is exceeded. Existing rooms are still found.

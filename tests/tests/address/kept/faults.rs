@@ -17,7 +17,7 @@ const LIVENESS: Duration = Duration::from_millis(13_900);
 const RECONNECT_MAX: Duration = Duration::from_secs(10);
 
 #[test]
-fn the_loss_of_a_carrier_costs_one_reconnect() {
+fn the_loss_of_a_keeper_costs_one_reconnect() {
     failures_of_the_relay_cost_one_reconnect(&[("kill", "gra-1")]);
 }
 
@@ -110,10 +110,10 @@ fn connections_outlast_strict_hosts_a_reset_link_and_a_short_cut() {
     assert_eq!(fixture.closes(), 0, "after a reset of the link");
 
     // The kernel ends the cut, so that a busy machine cannot prolong it.
-    let carrier = fixture.private_address("gra-1");
+    let keeper = fixture.private_address("gra-1");
     fixture.nft("sbg-1", "add set inet test cut { type ipv4_addr; flags timeout; }");
     fixture.add_rule("sbg-1", "filter hook input priority 0", "ip saddr @cut drop");
-    fixture.nft("sbg-1", &format!("add element inet test cut {{ {carrier} timeout 2s }}"));
+    fixture.nft("sbg-1", &format!("add element inet test cut {{ {keeper} timeout 2s }}"));
     std::thread::sleep(4 * SECOND);
     assert_eq!(fixture.closes(), 0, "after a cut");
 
@@ -170,7 +170,7 @@ fn replies_that_the_owner_loses_cost_one_reconnect() {
     lost_packets_cost_one_reconnect(LOSSES[0]);
 }
 
-/// The carrier sees only a silence, at one address.
+/// The keeper sees only a silence, at one address.
 #[test]
 fn rare_requests_that_the_owner_begins_to_lose_cost_one_reconnect() {
     let Some(fixture) = start(false, false, 5) else { return };
@@ -185,7 +185,7 @@ fn rare_requests_that_the_owner_begins_to_lose_cost_one_reconnect() {
 }
 
 #[test]
-fn rare_packets_that_the_carrier_loses_cost_one_reconnect() {
+fn rare_packets_that_the_keeper_loses_cost_one_reconnect() {
     LOSSES[1..].iter().copied().for_each(lost_packets_cost_one_reconnect);
 }
 

@@ -12,7 +12,7 @@ use twinsite_lab::layout::HTTP_PORT;
 use twinsite_model::spec::{HumanDuration, from_toml};
 use twinsite_tests::{owner, wait_until};
 
-/// Reloads owners, carriers and standbys, and once with a program that fails.
+/// Reloads owners, keepers and standbys, and once with a program that fails.
 fn connections_outlast_reloads(is_routed: bool) {
     let Some(fixture) = start(false, is_routed, 20) else { return };
     for node in ["gra-1", "gra-2", "gra-1", "sbg-1"] {

@@ -13,7 +13,7 @@ pub(super) struct Mismatch<'a> {
 
 /// An allowed difference.
 pub(super) struct Difference {
-    /// The first column of its row in `docs/migration.md`.
+    /// The first column of its row in `docs/guides/migration.md`.
     pub(super) name: &'static str,
     pub(super) covers: fn(&Mismatch<'_>) -> bool,
 }

@@ -1,5 +1,5 @@
 //! Tracks whether a quorum is known to exist, either confirmed to this node or reported by the leader. See
-//! `docs/how-it-works.md`.
+//! `docs/explanation/safety.md`.
 
 use super::peers::PeerRpc;
 use super::quorum_gaps::QuorumGaps;

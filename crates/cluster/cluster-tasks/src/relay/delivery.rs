@@ -1,6 +1,6 @@
 //! Judges whether the packets of kept connections arrive. A living link does not prove that.
 //!
-//! Silence alone is no evidence, because a client may be asleep. The carrier therefore probes quiet clients, whose kernels
+//! Silence alone is no evidence, because a client may be asleep. The keeper therefore probes quiet clients, whose kernels
 //! answer even if their programs read nothing. It gives connections up only for one of these findings:
 //!
 //! | finding | given up |
@@ -40,7 +40,7 @@ const PROOF_TIME: Duration = Duration::from_secs(5);
 /// A host on the way of kept connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RelayEnd {
-    Carrier,
+    Keeper,
     Owner,
 }
 
@@ -134,7 +134,7 @@ impl FlowDelivery {
 
     /// If the connection is stuck, returns since when, and the end at which its packets are lost.
     pub(super) fn stall(&self) -> Option<(BootTime, RelayEnd)> {
-        let end = |is_carrier| if is_carrier { RelayEnd::Carrier } else { RelayEnd::Owner };
+        let end = |is_keeper| if is_keeper { RelayEnd::Keeper } else { RelayEnd::Owner };
         let replies = self.socket.stall(&self.client).map(|(since, has_arrived)| (since, end(has_arrived)));
         replies.or_else(|| {
             self.client.stall(&self.socket).map(|(since, has_arrived)| (since, end(!has_arrived)))
@@ -204,7 +204,7 @@ impl PathDelivery {
 
     /// Returns whether a stuck connection blames a host. One that stalls alone, long after the move, may have a bad line.
     pub(super) fn record_stall(&mut self, since: BootTime, end: RelayEnd, is_shared: bool) -> bool {
-        let is_blamed = end == RelayEnd::Carrier || since < self.moved_at + VERDICT_AFTER || is_shared;
+        let is_blamed = end == RelayEnd::Keeper || since < self.moved_at + VERDICT_AFTER || is_shared;
         self.fault = Some(end).filter(|_| is_blamed).or(self.fault);
         is_blamed
     }
@@ -244,7 +244,7 @@ impl PathDelivery {
             return is_new.then_some(Verdict::Proven);
         }
         let fault = if self.unsent_since.is_some_and(|since| now.since(since) >= EVIDENCE_TIME) {
-            Some(RelayEnd::Carrier)
+            Some(RelayEnd::Keeper)
         } else if self.has_stopped_with_move {
             Some(RelayEnd::Owner)
         } else if silence >= SILENCE_MAX

@@ -1,4 +1,4 @@
-//! The forwarder runs on every possible owner. It passes the clients' packets of kept connections to their carriers.
+//! The forwarder runs on every possible owner. It passes the clients' packets of kept connections to their keepers.
 //! It sends the replies only while this node may answer for the address.
 
 use super::addresses::AddressRoles;
@@ -16,9 +16,9 @@ use std::time::Duration;
 use twinsite_floating_ip::{ConnectionTuple, Flow, IceCheck};
 use twinsite_model::{BootTime, NodeId};
 
-/// Time for which the clients of a lost carrier are remembered, in case this node gets the address. They time out earlier.
+/// Time for which the clients of a lost keeper are remembered, in case this node gets the address. They time out earlier.
 const ORPHAN_TIME: Duration = Duration::from_secs(120);
-/// Maximum number of connections of one carrier.
+/// Maximum number of connections of one keeper.
 const FLOWS_MAX: usize = 250_000;
 
 /// The host's kernel, as the relay uses it.
@@ -42,14 +42,14 @@ pub trait RelayKernel: Send + Sync {
 }
 
 struct Link {
-    carrier: NodeId,
+    keeper: NodeId,
     /// Time at which the connection was accepted; `None` for a link within this process.
     began: Option<BootTime>,
     grants: Arc<Grants>,
     outbox: Arc<Outbox>,
-    /// The carrier's list. Only the granted part has an effect, but this node may learn of a grant after the carrier.
+    /// The keeper's list. Only the granted part has an effect, but this node may learn of a grant after the keeper.
     flows: BTreeMap<IpAddr, BTreeSet<ConnectionTuple>>,
-    /// The version of the carrier's list; `None` before its first message.
+    /// The version of the keeper's list; `None` before its first message.
     version: Option<u64>,
     sent: Option<ForwarderStatus>,
     /// Set once the link has closed: the time until which its connections wait for the next one.
@@ -59,21 +59,21 @@ struct Link {
 impl Link {
     fn has(&self, flow: Flow) -> bool {
         self.flows.get(&flow.address).is_some_and(|tuples| tuples.contains(&flow.tuple))
-            && self.grants.allow_flow(self.carrier, flow)
+            && self.grants.allow_flow(self.keeper, flow)
     }
 
     fn granted_addresses(&self) -> impl Iterator<Item = IpAddr> {
-        self.flows.keys().copied().filter(|address| self.grants.allow_address(self.carrier, *address))
+        self.flows.keys().copied().filter(|address| self.grants.allow_address(self.keeper, *address))
     }
 
     fn granted_flows(&self) -> impl Iterator<Item = Flow> {
         let lists = self.flows.iter();
         let listed =
             lists.flat_map(|(&address, tuples)| tuples.iter().map(move |&tuple| Flow { address, tuple }));
-        listed.filter(|flow| self.grants.allow_flow(self.carrier, *flow))
+        listed.filter(|flow| self.grants.allow_flow(self.keeper, *flow))
     }
 
-    /// Tells the carrier if the status has changed.
+    /// Tells the keeper if the status has changed.
     fn update_status(&mut self, roles: &AddressRoles) {
         let Some(confirmed) = self.version.filter(|_| roles.are_known()) else { return };
         let held = self.granted_addresses().filter(|address| roles.holds(*address)).collect();
@@ -91,7 +91,7 @@ pub(super) struct Forwarder {
     roles: AddressRoles,
     links: BTreeMap<u64, Link>,
     next_link: u64,
-    /// The connections that their carrier has lost, with the time of the loss.
+    /// The connections that their keeper has lost, with the time of the loss.
     orphans: BTreeMap<Flow, BootTime>,
     prepared: BTreeSet<IpAddr>,
     requests: Blockage,
@@ -141,10 +141,10 @@ impl Forwarder {
         self.links.values().any(|link| link.closed_until.is_none() && self.roles.is_outdated(link.began))
     }
 
-    pub(super) fn connect(&mut self, carrier: NodeId, began: Option<BootTime>) -> (u64, Arc<Outbox>) {
+    pub(super) fn connect(&mut self, keeper: NodeId, began: Option<BootTime>) -> (u64, Arc<Outbox>) {
         let (grants, outbox) = (self.roles.grants(), Arc::<Outbox>::default());
         let link = Link {
-            carrier,
+            keeper,
             began,
             grants,
             outbox: Arc::clone(&outbox),
@@ -218,14 +218,14 @@ impl Forwarder {
         }
     }
 
-    /// Takes a carrier's message. After an error the link must close.
+    /// Takes a keeper's message. After an error the link must close.
     pub(super) fn receive(&mut self, id: u64, message: RelayMessage, now: BootTime) -> io::Result<()> {
         self.follow_grants(now)?;
         self.apply(id, &message.changes, now)?;
         self.prepare_addresses()?;
         let Some(link) = self.links.get_mut(&id) else { return Ok(()) };
         for check in message.ice_checks {
-            if self.roles.is_known(check.flow.address) && link.grants.allow_check(link.carrier, &check) {
+            if self.roles.is_known(check.flow.address) && link.grants.allow_check(link.keeper, &check) {
                 self.inherited_checks.insert(check, now);
             }
         }
@@ -253,7 +253,7 @@ impl Forwarder {
                 FlowChange::Added => tuples.insert(flow.tuple),
                 FlowChange::Closed | FlowChange::Aborted => tuples.remove(&flow.tuple),
             };
-            if !link.grants.allow_flow(link.carrier, *flow) {
+            if !link.grants.allow_flow(link.keeper, *flow) {
                 continue;
             }
             match change {
@@ -284,7 +284,7 @@ impl Forwarder {
         Ok(())
     }
 
-    /// Updates the carriers, and resets the clients of lost connections at the addresses that this node holds.
+    /// Updates the keepers, and resets the clients of lost connections at the addresses that this node holds.
     pub(super) fn tick(&mut self, now: BootTime) {
         let is_over = |link: &Link| link.closed_until.is_some_and(|until| now >= until);
         for id in self.links.iter().filter(|(_, link)| is_over(link)).map(|(id, _)| *id).collect::<Vec<_>>() {
@@ -323,7 +323,7 @@ impl Forwarder {
         }
     }
 
-    /// Returns whether this host drops the relayed packets. It then tells the carriers, which give their connections up.
+    /// Returns whether this host drops the relayed packets. It then tells the keepers, which give their connections up.
     pub(super) fn review_blockage(&mut self, now: BootTime) -> bool {
         let diverted = self.kernel.diverted_packets();
         if diverted > std::mem::replace(&mut self.diverted_packets, diverted) {

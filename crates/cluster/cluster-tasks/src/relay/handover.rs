@@ -6,7 +6,7 @@
 //! 4. The address stays until the next owner has confirmed the last connections too. Its kernel would reset them.
 
 use super::Relay;
-use super::carrier::{KeptSocket, Peer};
+use super::keeper::{KeptSocket, Peer};
 use crate::address::arrivals::{Arrival, Arrivals, assignment};
 use crate::runtime::NodeRuntime;
 use std::cmp::Ordering;
@@ -159,7 +159,7 @@ impl Relay {
             loop {
                 M::sleep(interval).await;
                 let sockets = self.0.sockets.unbound(&sweep.ip);
-                self.0.carrier.lock().list(sweep.address, sweep.is_routed, &sockets, M::boot_now());
+                self.0.keeper.lock().list(sweep.address, sweep.is_routed, &sockets, M::boot_now());
             }
         };
         tokio::select! {
@@ -167,13 +167,13 @@ impl Relay {
             bound = self.bind::<M>(sweep, sockets, &sweep.targets) => bound?,
             never = list_newer => never,
         };
-        self.0.carrier.lock().probe_before_move(sweep.address, M::boot_now());
+        self.0.keeper.lock().probe_before_move(sweep.address, M::boot_now());
         ready.send_replace(Some(Ok(())));
         self.0.forwarder.lock().own_checks.expire(M::boot_now());
         let mut cursor = 0;
         loop {
             let checks = self.0.forwarder.lock().own_checks.since(sweep.address, &mut cursor);
-            self.0.carrier.lock().send_ice_checks(&checks);
+            self.0.keeper.lock().send_ice_checks(&checks);
             M::sleep(SWEEP_INTERVAL).await;
             self.bind::<M>(sweep, self.0.sockets.unbound(&sweep.ip), &[]).await?;
         }
@@ -187,10 +187,10 @@ impl Relay {
         sockets: Vec<Arc<dyn KeptSocket>>,
         targets: &[NodeId],
     ) -> Result<u64, HandoverError> {
-        let version = self.0.carrier.lock().list(sweep.address, sweep.is_routed, &sockets, M::boot_now());
+        let version = self.0.keeper.lock().list(sweep.address, sweep.is_routed, &sockets, M::boot_now());
         self.0.busy.notify_one();
         self.confirmed::<M>(version, targets).await?;
-        let bound = sockets.iter().try_for_each(|socket| self.0.carrier.lock().bind(socket.flow()));
+        let bound = sockets.iter().try_for_each(|socket| self.0.keeper.lock().bind(socket.flow()));
         bound.map(|()| version).map_err(|error| HandoverError::Local(error.to_string()))
     }
 
@@ -199,7 +199,7 @@ impl Relay {
         let mut changes = self.0.links_changed.subscribe();
         let deadline = M::boot_now() + self.timeout();
         for peer in std::iter::once(Peer::Local).chain(targets.iter().copied().map(Peer::Node)) {
-            while !self.0.carrier.lock().is_confirmed(peer, version) {
+            while !self.0.keeper.lock().is_confirmed(peer, version) {
                 let is_refused = self.0.refusals.lock().contains(&peer);
                 if is_refused || M::timeout(deadline.since(M::boot_now()), changes.changed()).await.is_err() {
                     return Err(match peer {
@@ -254,7 +254,7 @@ impl Relay {
     /// Binds the last sockets, and detaches all connections from the lease. Returns the version of the list.
     async fn detach<M: NodeRuntime>(&self, sweep: &Sweep) -> Result<u64, HandoverError> {
         // Without the next owner, a close frame serves the clients better.
-        let is_linked = |node| self.0.carrier.lock().is_confirmed(Peer::Node(node), 0);
+        let is_linked = |node| self.0.keeper.lock().is_confirmed(Peer::Node(node), 0);
         if let Some(node) = sweep.targets.iter().find(|node| !is_linked(**node)) {
             return Err(HandoverError::Refused(*node));
         }

@@ -1,4 +1,4 @@
-//! A link between a carrier and a forwarder: its messages, and the outbox of each end.
+//! A link between a keeper and a forwarder: its messages, and the outbox of each end.
 
 mod queue;
 mod window;
@@ -18,7 +18,7 @@ use window::{ACKNOWLEDGED_BYTES, Window};
 
 /// Interval between messages on a link without traffic.
 const HEARTBEAT: Duration = Duration::from_millis(200);
-/// Time for which a forwarder keeps the connections of a link that was reset, so that their carrier can open another.
+/// Time for which a forwarder keeps the connections of a link that was reset, so that their keeper can open another.
 const REDIAL_TIME: Duration = Duration::from_secs(1);
 /// The most bytes of large packets in one message. A small packet waits for the messages ahead of it.
 const MESSAGE_BYTES_MAX: usize = 32 << 10;
@@ -27,9 +27,9 @@ const SMALL_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RelayMessage {
-    /// From a carrier: the changes of its list, in order. They apply before the packets.
+    /// From a keeper: the changes of its list, in order. They apply before the packets.
     pub changes: Vec<(Flow, FlowChange)>,
-    /// From a carrier: the version of its list after these changes.
+    /// From a keeper: the version of its list after these changes.
     pub version: Option<u64>,
     pub status: Option<ForwarderStatus>,
     /// Whole IP packets.
@@ -49,17 +49,17 @@ pub enum FlowChange {
     Added,
     /// The connection has ended, and its client knows that.
     Closed,
-    /// The carrier has given the connection up. The owner must reset its client.
+    /// The keeper has given the connection up. The owner must reset its client.
     Aborted,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ForwarderStatus {
-    /// The version of the carrier's list that the kernel diverts.
+    /// The version of the keeper's list that the kernel diverts.
     pub confirmed: u64,
     /// The addresses of that list which this node holds.
     pub held: BTreeSet<IpAddr>,
-    /// Whether a new process or a new certificate replaces this one. The carrier should open a new link.
+    /// Whether a new process or a new certificate replaces this one. The keeper should open a new link.
     pub is_retiring: bool,
 }
 

@@ -1,9 +1,9 @@
-//! A carrier and its forwarders, without tasks. The simulation runs the whole relay.
+//! A keeper and its forwarders, without tasks. The simulation runs the whole relay.
 
 use super::addresses::{AddressRoles, Role};
-use super::carrier::{Carrier, KeptSocket, Peer};
 use super::forwarder::{Forwarder, RelayKernel};
 use super::grants::{AddressGrant, Grants};
+use super::keeper::{Keeper, KeptSocket, Peer};
 use super::link::{FlowChange, ForwarderStatus, Outbox, RelayMessage};
 use super::packet::{TcpHeader, model_packet};
 use parking_lot::Mutex;
@@ -27,7 +27,7 @@ pub(super) fn flow(port: u16) -> Flow {
     Flow::new(([198, 51, 100, 9], port).into(), ([192, 0, 2, 1], 443).into())
 }
 
-const CARRIER: NodeId = NodeId(3);
+const KEEPER: NodeId = NodeId(3);
 
 /// Returns the roles of a host whose address has these candidates, port 443, and media ports from 40000.
 fn roles(candidates: &[NodeId]) -> AddressRoles {
@@ -132,7 +132,7 @@ struct Host {
     roles: AddressRoles,
     forwarder: Forwarder,
     at_forwarder: (u64, Arc<Outbox>),
-    at_carrier: (u64, Arc<Outbox>),
+    at_keeper: (u64, Arc<Outbox>),
 }
 
 impl Host {
@@ -144,47 +144,47 @@ impl Host {
 
 /// One kept connection. The first host holds the address.
 struct Fixture {
-    carrier: Carrier,
+    keeper: Keeper,
     socket: Arc<FakeSocket>,
     hosts: [Host; 2],
 }
 
 impl Fixture {
     fn new() -> Self {
-        let (mut carrier, socket) = (Carrier::default(), Arc::new(FakeSocket(true.into())));
+        let (mut keeper, socket) = (Keeper::default(), Arc::new(FakeSocket(true.into())));
         let hosts = [1, 2].map(|id| {
-            let (kernel, roles) = (Arc::new(FakeKernel::default()), roles(&[CARRIER]));
+            let (kernel, roles) = (Arc::new(FakeKernel::default()), roles(&[KEEPER]));
             let mut forwarder = Forwarder::new(Arc::clone(&kernel) as _, roles.clone());
-            let at_forwarder = forwarder.connect(CARRIER, Some(at(0)));
-            let at_carrier = carrier.connect(Peer::Node(NodeId(id)), Some(at(0)));
-            let host = Host { kernel, roles, forwarder, at_forwarder, at_carrier };
+            let at_forwarder = forwarder.connect(KEEPER, Some(at(0)));
+            let at_keeper = keeper.connect(Peer::Node(NodeId(id)), Some(at(0)));
+            let host = Host { kernel, roles, forwarder, at_forwarder, at_keeper };
             host.holds(id == 1);
             host
         });
-        let version = carrier.list(flow(1).address, false, &[Arc::clone(&socket) as _], at(0));
-        assert!(!carrier.is_confirmed(Peer::Node(NodeId(2)), version));
-        let mut this = Self { carrier, socket, hosts };
+        let version = keeper.list(flow(1).address, false, &[Arc::clone(&socket) as _], at(0));
+        assert!(!keeper.is_confirmed(Peer::Node(NodeId(2)), version));
+        let mut this = Self { keeper, socket, hosts };
         this.exchange(0);
-        assert!(this.carrier.is_confirmed(Peer::Node(NodeId(2)), version));
-        this.carrier.bind(flow(1)).unwrap();
+        assert!(this.keeper.is_confirmed(Peer::Node(NodeId(2)), version));
+        this.keeper.bind(flow(1)).unwrap();
         this
     }
 
     /// Passes one message each way on both links. Returns the number of packets for the socket.
     fn exchange(&mut self, now: u64) -> usize {
         let exchange = |host: &mut Host| {
-            host.forwarder.receive(host.at_forwarder.0, host.at_carrier.1.take(at(now)), at(now)).unwrap();
+            host.forwarder.receive(host.at_forwarder.0, host.at_keeper.1.take(at(now)), at(now)).unwrap();
             host.forwarder.tick(at(now));
-            self.carrier.receive(host.at_carrier.0, host.at_forwarder.1.take(at(now)), at(now), TIMEOUT).len()
+            self.keeper.receive(host.at_keeper.0, host.at_forwarder.1.take(at(now)), at(now), TIMEOUT).len()
         };
         let delivered = self.hosts.iter_mut().map(exchange).sum();
-        self.carrier.expire(at(now), TIMEOUT);
+        self.keeper.expire(at(now), TIMEOUT);
         delivered
     }
 
     fn reply(&mut self, flags: u8, now: u64) {
         let packet = model_packet(flow(1), true, flags);
-        assert!(self.carrier.send(&TcpHeader::parse(&packet).unwrap(), &packet, at(now)));
+        assert!(self.keeper.send(&TcpHeader::parse(&packet).unwrap(), &packet, at(now)));
     }
 
     fn request(&mut self, flags: u8) {
@@ -231,7 +231,7 @@ fn a_forwarder_sends_and_diverts_only_listed_connections_of_its_addresses() {
 #[test]
 fn a_link_has_no_effect_at_another_port_or_for_a_node_that_is_no_candidate() {
     for (node, flow, is_granted) in
-        [(CARRIER, to_port(443), true), (CARRIER, to_port(22), false), (NodeId(9), to_port(443), false)]
+        [(KEEPER, to_port(443), true), (KEEPER, to_port(22), false), (NodeId(9), to_port(443), false)]
     {
         let Fixture { hosts: [mut host, _], .. } = Fixture::new();
         let (id, _) = host.forwarder.connect(node, Some(at(0)));
@@ -291,7 +291,7 @@ fn a_forwarder_cannot_attract_the_replies_of_another_address() {
 #[test]
 fn a_renewal_at_either_end_asks_for_a_new_link() {
     let (mut fixture, own) = (Fixture::new(), AddressRoles::default());
-    let linked = |fixture: &Fixture| [1, 2].map(|id| fixture.carrier.is_linked(Peer::Node(NodeId(id)), &own));
+    let linked = |fixture: &Fixture| [1, 2].map(|id| fixture.keeper.is_linked(Peer::Node(NodeId(id)), &own));
     assert_eq!(linked(&fixture), [true; 2]);
     fixture.hosts[0].roles.set_renewed(at(1));
     fixture.exchange(1);
@@ -308,7 +308,7 @@ fn without_an_owner_the_socket_is_aborted_and_the_next_owner_resets_its_client()
     fixture.exchange(15);
     assert!(fixture.socket.is_open());
     fixture.exchange(16);
-    assert_eq!((fixture.socket.is_open(), fixture.carrier.count()), (false, 0));
+    assert_eq!((fixture.socket.is_open(), fixture.keeper.count()), (false, 0));
     fixture.exchange(17);
     assert_eq!(fixture.is_diverted(), [false; 2]);
     fixture.hosts[1].holds(true);
@@ -317,7 +317,7 @@ fn without_an_owner_the_socket_is_aborted_and_the_next_owner_resets_its_client()
 }
 
 #[test]
-fn only_the_owner_resets_the_clients_of_a_lost_carrier() {
+fn only_the_owner_resets_the_clients_of_a_lost_keeper() {
     let mut fixture = Fixture::new();
     for host in &mut fixture.hosts {
         host.forwarder.disconnect(host.at_forwarder.0, at(1));
@@ -334,10 +334,10 @@ fn the_connections_of_a_reset_link_wait_for_the_next_one() {
     let mut fixture = Fixture::new();
     for host in &mut fixture.hosts {
         host.forwarder.disconnect(host.at_forwarder.0, at(2));
-        fixture.carrier.disconnect(host.at_carrier.0);
+        fixture.keeper.disconnect(host.at_keeper.0);
         host.forwarder.tick(at(1));
-        host.at_forwarder = host.forwarder.connect(CARRIER, Some(at(1)));
-        host.at_carrier = fixture.carrier.connect(Peer::Node(NodeId(1)), Some(at(1)));
+        host.at_forwarder = host.forwarder.connect(KEEPER, Some(at(1)));
+        host.at_keeper = fixture.keeper.connect(Peer::Node(NodeId(1)), Some(at(1)));
     }
     assert_eq!(fixture.is_diverted(), [true; 2]);
     fixture.reply(ACK, 1);
@@ -350,8 +350,8 @@ fn the_connections_of_a_reset_link_wait_for_the_next_one() {
 fn a_silent_link_is_replaced_before_its_timeout() {
     let (mut fixture, roles) = (Fixture::new(), AddressRoles::default());
     for (now, is_linked) in [(1, true), (2, false)] {
-        fixture.carrier.watch(at(now), TIMEOUT);
-        assert_eq!(fixture.carrier.is_linked(Peer::Node(NodeId(1)), &roles), is_linked);
+        fixture.keeper.watch(at(now), TIMEOUT);
+        assert_eq!(fixture.keeper.is_linked(Peer::Node(NodeId(1)), &roles), is_linked);
     }
 }
 
@@ -375,7 +375,7 @@ fn an_owner_that_drops_diverted_packets_ends_its_connections() {
 }
 
 #[test]
-fn a_frozen_carrier_does_not_trust_the_messages_that_waited() {
+fn a_frozen_keeper_does_not_trust_the_messages_that_waited() {
     let mut fixture = Fixture::new();
     fixture.request(ACK);
     assert_eq!((fixture.exchange(10), fixture.socket.is_open()), (0, false));
@@ -386,12 +386,12 @@ fn a_closed_socket_counts_until_its_last_byte_is_sent() {
     let mut fixture = Fixture::new();
     fixture.socket.abort();
     (1..=60).for_each(|now| assert_eq!(fixture.exchange(now), 0));
-    assert_eq!((fixture.carrier.count(), fixture.is_diverted()), (1, [true; 2]), "the client does not read");
+    assert_eq!((fixture.keeper.count(), fixture.is_diverted()), (1, [true; 2]), "the client does not read");
     fixture.reply(FIN | ACK, 60);
     fixture.request(ACK);
-    assert_eq!((fixture.exchange(61), fixture.carrier.count()), (1, 0));
+    assert_eq!((fixture.exchange(61), fixture.keeper.count()), (1, 0));
     (62..=67).for_each(|now| assert_eq!(fixture.exchange(now), 0));
-    assert_eq!((fixture.is_diverted(), fixture.carrier.addresses().count()), ([false; 2], 0));
+    assert_eq!((fixture.is_diverted(), fixture.keeper.addresses().count()), ([false; 2], 0));
     assert_eq!(*fixture.hosts[0].kernel.reset.lock(), []);
 }
 
@@ -410,7 +410,7 @@ fn a_syn_reaches_only_an_open_socket_and_frees_only_a_closed_connection() {
 fn a_starting_node_confirms_only_what_it_diverts() {
     let (kernel, roles) = (Arc::new(FakeKernel::default()), AddressRoles::default());
     let mut forwarder = Forwarder::new(Arc::clone(&kernel) as _, roles.clone());
-    let (id, outbox) = forwarder.connect(CARRIER, Some(at(0)));
+    let (id, outbox) = forwarder.connect(KEEPER, Some(at(0)));
     let list = RelayMessage {
         changes: vec![(flow(1), FlowChange::Added)],
         version: Some(1),
@@ -419,7 +419,7 @@ fn a_starting_node_confirms_only_what_it_diverts() {
     forwarder.receive(id, list, at(0)).unwrap();
     assert_eq!(outbox.take(at(1)).status, None);
     roles.set(flow(1).address, Role::Leased(Weak::new()));
-    roles.set_grants(grants(&[CARRIER]));
+    roles.set_grants(grants(&[KEEPER]));
     forwarder.tick(at(1));
     assert_eq!(
         (outbox.take(at(1)).status.map(|it| it.confirmed), kernel.diverted.lock().len()),
@@ -434,7 +434,7 @@ fn checks_are_repeated_once_and_only_when_their_address_has_arrived() {
     let repeated = |fixture: &Fixture| fixture.hosts.each_ref().map(|host| host.kernel.repeated.lock().len());
     let checks = [check(40_000, 80)];
     fixture.hosts[0].roles.set(flow(1).address, Role::Routed { is_confirmed_here: false });
-    fixture.carrier.send_ice_checks(&checks);
+    fixture.keeper.send_ice_checks(&checks);
     fixture.exchange(0);
     assert_eq!(repeated(&fixture), [0, 0]);
     fixture.request(ACK);
@@ -446,7 +446,7 @@ fn checks_are_repeated_once_and_only_when_their_address_has_arrived() {
     assert_eq!(fixture.hosts[1].forwarder.own_checks.since(flow(1).address, &mut 0), checks);
 
     fixture.hosts[1].holds(false);
-    fixture.carrier.send_ice_checks(&checks);
+    fixture.keeper.send_ice_checks(&checks);
     fixture.exchange(3);
     fixture.hosts[1].holds(true);
     fixture.exchange(14);

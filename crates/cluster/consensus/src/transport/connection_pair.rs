@@ -54,7 +54,7 @@ mod tests {
         assert_eq!([pair.choose(at(5_000)), pair.choose(at(5_075))], [0, 1]);
         pair.record_response(1);
         assert_eq!(pair.choose(at(5_150)), 1);
-        // A late response on the first connection says nothing about the second.
+        // A late response on the first connection is no evidence about the second.
         pair.record_response(0);
         assert_eq!(pair.choose(at(5_225)), 0);
     }

@@ -1,4 +1,4 @@
-//! Closes a second entrance that is cut off from the active site, and opens it again. See `docs/second-entrance.md`.
+//! Closes a second entrance that is cut off from the active site, and opens it again. See `docs/guides/second-entrance.md`.
 
 use crate::evidence::grade::Outside;
 use crate::evidence::service::{self, Service};

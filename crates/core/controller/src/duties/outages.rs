@@ -1,4 +1,4 @@
-//! Measures outages: from the last evidence that an address was served to the next. See `docs/operate.md`.
+//! Measures outages: from the last evidence that an address was served to the next. See `docs/guides/status.md`.
 
 use crate::evidence::service::{self, Failure, Service};
 use crate::evidence::view::View;

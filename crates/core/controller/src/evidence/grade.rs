@@ -1,5 +1,5 @@
 //! One grade for each candidate of an address. Moves, ranking, readiness, alarms and the headline read it, and judge no
-//! evidence themselves. See `docs/partial-failures.md`.
+//! evidence themselves. See `docs/explanation/partial-failures.md`.
 
 pub(crate) mod finding;
 mod observer;

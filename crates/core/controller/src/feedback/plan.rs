@@ -44,7 +44,7 @@ pub struct Plan {
     /// The nodes at which kept connections have failed. The move would try to keep them, without a promise.
     pub failed_relays: Vec<NodeId>,
     /// The nodes that carry connections from before earlier moves, with their number.
-    pub carriers: Vec<(NodeId, u32)>,
+    pub keepers: Vec<(NodeId, u32)>,
 }
 
 /// One step of a plan.
@@ -83,7 +83,7 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
         failed_relays,
         streams: load.map_or(0, |load| load.streams),
         stranded_tunnels: load.filter(|_| tries_to_keep).map_or(0, |load| load.stranded_tunnels),
-        carriers: loads.map(|(node, load)| (node, load.carried)).filter(|(_, count)| *count > 0).collect(),
+        keepers: loads.map(|(node, load)| (node, load.carried)).filter(|(_, count)| *count > 0).collect(),
         ip: ip.name.clone(),
         kind: choice.kind,
         from: owner.map(|owner| owner.node),

@@ -1,5 +1,5 @@
 //! The breaker limits the automatic failovers per time window; beyond the limit an operator must act. See
-//! `docs/how-it-works.md`.
+//! `docs/guides/moves.md`.
 
 use twinsite_model::spec::PolicySpec;
 use twinsite_model::{State, WallTime};

@@ -1,4 +1,4 @@
-//! The safety rules that guard every move. See `docs/how-it-works.md`.
+//! The safety rules that guard every move. See `docs/guides/moves.md`.
 
 use super::rule_result::RuleResult;
 use super::{breaker, provider_calls};

@@ -109,17 +109,17 @@ situations! {
         => [Good, Unknown], STAYS, WARNING, ["node-degraded its probes"];
 
     // Reports of earlier releases.
-    all_of_13dacd4d: |c| { c.network.older.extend(ALL); }
+    all_of_format_13: |c| { c.network.older.extend(ALL); }
         => [Good, Unknown], STAYS, READY, [];
-    standby_of_13dacd4d: |c| { c.network.older.insert(SBG); break_path(c, GRA, LostRoute); }
+    standby_of_format_13: |c| { c.network.older.insert(SBG); break_path(c, GRA, LostRoute); }
         => [Dead, Unknown], SHORT, CRITICAL, ["no-standby", "node-unable"];
-    observers_of_13dacd4d: |c| { c.network.older.extend(ALL); c.network.cut_off.insert(GRA); }
+    observers_of_format_13: |c| { c.network.older.extend(ALL); c.network.cut_off.insert(GRA); }
         => [Dead, Unknown], LONG, CRITICAL, [];
-    all_of_a05f5d55: |c| { c.network.without_ports.extend(ALL); }
+    all_of_format_14: |c| { c.network.without_ports.extend(ALL); }
         => [Good, Good], STAYS, READY, [];
-    witness_of_a05f5d55: |c| { c.network.without_ports.extend(ALL); c.network.dropped.insert(GRA); }
+    witness_of_format_14: |c| { c.network.without_ports.extend(ALL); c.network.dropped.insert(GRA); }
         => [Dead, Good], LONG, CRITICAL, ["no-standby", "node-unable"];
-    closed_port_with_a05f5d55: |c| { c.network.without_ports.extend(ALL); c.network.closed.insert((GRA, 443)); }
+    closed_port_with_format_14: |c| { c.network.without_ports.extend(ALL); c.network.closed.insert((GRA, 443)); }
         => [Impaired, Good], LONG, CRITICAL, [];
 }
 

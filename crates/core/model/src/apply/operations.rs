@@ -7,7 +7,7 @@ use crate::command::{Command, Proposal};
 use crate::event::Event;
 use crate::format::Format;
 use crate::ids::{Epoch, FloatingIpName, Incarnation, NodeId, OperationId, Revision, Token};
-use crate::operation::{Fence, Operation, OperationKind, Outcome, Reason, Step, StepRecord, StepResult};
+use crate::operation::{Operation, OperationKind, Outcome, Reason, Step, StepRecord, StepResult};
 use crate::state::failures::{FailedOwners, LostIncarnation};
 use crate::state::owner::Owner;
 use crate::state::{EVIDENCE_MAX, FloatingIpState, State};
@@ -353,12 +353,5 @@ impl Operation {
         record.finished = Some((now, result));
         detail.clone_into(&mut record.detail);
         Ok(())
-    }
-}
-
-impl Fence {
-    /// Whether the fence rests on an operator's attestation instead of the protocol.
-    pub const fn is_attested(self) -> bool {
-        matches!(self, Self::Attested)
     }
 }

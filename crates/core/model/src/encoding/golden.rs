@@ -119,5 +119,8 @@ fn the_version_names_the_newest_format() {
         "raise the version in Cargo.toml"
     );
     let row = format!("| {} | {} |", env!("CARGO_PKG_VERSION"), Format::NEWEST.0);
-    assert!(include_str!("../../../../../docs/operate.md").contains(&row), "add `{row}` to docs/operate.md");
+    assert!(
+        include_str!("../../../../../docs/guides/upgrade.md").contains(&row),
+        "add `{row}` to docs/guides/upgrade.md"
+    );
 }

@@ -1,4 +1,4 @@
-//! Second entrances: addresses that lead to the service of another floating IP. See `docs/second-entrance.md`.
+//! Second entrances: addresses that lead to the service of another floating IP. See `docs/guides/second-entrance.md`.
 
 use super::{ClusterSpec, FloatingIpSpec};
 

@@ -1,4 +1,4 @@
-//! Routes for other protocols than HTTP. See `docs/tcp.md`.
+//! Routes for other protocols than HTTP. See `docs/guides/tcp.md`.
 
 use super::{Balance, ClusterSpec, HumanDuration, UpstreamSpec};
 use crate::ids::{RouteName, UpstreamName};

@@ -1,8 +1,19 @@
-//! Checks that the commands in the manual and in the help texts exist, under their documented names.
+//! Checks the manual against the program: its commands exist, and its sample output is current.
 
 use super::tree::CliArguments;
 use clap::{Command, CommandFactory};
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// Returns the text of each page in the project's root and below `docs`.
+fn pages() -> Vec<String> {
+    let tree = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
+    let entries =
+        |folder: &PathBuf| folder.read_dir().into_iter().flatten().map(|entry| entry.unwrap().path());
+    let folders: Vec<_> = entries(&tree.join("docs")).chain([tree.join("docs"), tree]).collect();
+    let files = folders.iter().flat_map(entries).filter(|path| path.extension().is_some_and(|it| it == "md"));
+    files.map(|path| fs::read_to_string(path).unwrap()).collect()
+}
 
 /// Returns the mistake in a command line. Values are not checked, because many are placeholders.
 fn mistake(root: &Command, line: &str) -> Option<String> {
@@ -58,15 +69,22 @@ fn every_documented_command_and_option_exists() {
         mistake(&root, "twinsite certify ada").is_some()
             && mistake(&root, "twinsite status --jsno").is_some()
     );
-    let tree = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
-    for entry in [tree.join("docs"), tree].iter().flat_map(|folder| folder.read_dir().unwrap()) {
-        let path = entry.unwrap().path();
-        if path.extension().is_some_and(|extension| extension == "md") {
-            lines.extend(commands_of_page(&std::fs::read_to_string(path).unwrap()));
-        }
-    }
+    lines.extend(pages().iter().flat_map(|page| commands_of_page(page)));
     let mistakes: Vec<_> = lines.iter().filter_map(|line| mistake(&root, line)).collect();
     assert!(lines.len() > 300 && mistakes.is_empty(), "{} commands: {mistakes:#?}", lines.len());
+}
+
+#[test]
+fn every_sample_of_output_is_part_of_its_snapshot() {
+    let (pages, snapshots) = (pages(), Path::new(env!("CARGO_MANIFEST_DIR")).join("src/commands/snapshots"));
+    let samples: Vec<_> = pages.iter().flat_map(|page| page.split("<!-- snapshot: ").skip(1)).collect();
+    assert!(samples.len() >= 8, "{} samples", samples.len());
+    for sample in samples {
+        let (name, rest) = sample.split_once(" -->\n```text").unwrap();
+        let lines = rest.split("```").next().unwrap();
+        let snapshot = fs::read_to_string(snapshots.join(format!("{name}.snap"))).unwrap();
+        assert!(snapshot.contains(lines), "copy these lines from {name}.snap again:{lines}");
+    }
 }
 
 /// Help is wrapped at 110 columns. A wrapped example would fail when it is pasted into a shell.

@@ -81,7 +81,7 @@ fn encode(message: RelayMessage) -> Vec<u8> {
         packets,
         ice_checks: ice_checks.collect(),
         received_bytes,
-        carrier_delivers: delivers.get(&RelayEnd::Carrier).copied(),
+        keeper_delivers: delivers.get(&RelayEnd::Keeper).copied(),
         owner_delivers: delivers.get(&RelayEnd::Owner).copied(),
     };
     let length = frame.encoded_len();
@@ -99,7 +99,7 @@ fn decode(frame: &[u8]) -> Result<RelayMessage, MalformedMessage> {
         packets,
         ice_checks,
         received_bytes,
-        carrier_delivers,
+        keeper_delivers,
         owner_delivers,
     } = pb::RelayFrame::decode(frame).map_err(|_| MalformedMessage("not a message of the relay"))?;
     let changes = changes.into_iter().map(|m| {
@@ -114,7 +114,7 @@ fn decode(frame: &[u8]) -> Result<RelayMessage, MalformedMessage> {
     let ice_checks = ice_checks
         .into_iter()
         .map(|m| Ok(IceCheck { flow: flow(&m.address, m.connection)?, request: m.request }));
-    let delivers = [(RelayEnd::Carrier, carrier_delivers), (RelayEnd::Owner, owner_delivers)];
+    let delivers = [(RelayEnd::Keeper, keeper_delivers), (RelayEnd::Owner, owner_delivers)];
     Ok(RelayMessage {
         changes: changes.collect::<Result<_, _>>()?,
         version,
@@ -148,7 +148,7 @@ mod tests {
             ice_checks: vec![IceCheck { flow, request: vec![0, 1] }],
             received_bytes: Some(0),
             is_reset: false,
-            delivers: [(RelayEnd::Carrier, false), (RelayEnd::Owner, true)].into(),
+            delivers: [(RelayEnd::Keeper, false), (RelayEnd::Owner, true)].into(),
         }
     }
 

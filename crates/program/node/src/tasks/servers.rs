@@ -115,9 +115,9 @@ pub(super) fn start(
         .add_service(peer::serve(local));
     let accepted = secured(incoming(listeners.peer, "peer"), &shared.credentials, Port::Peer)?
         .inspect_ok(|_| record_success());
-    let (relay, carriers) = (shared.relay.clone(), callers.clone());
+    let (relay, keepers) = (shared.relay.clone(), callers.clone());
     let accepted =
-        accepted.try_filter_map(move |stream| ready(Ok(unless_relayed(stream, relay.as_ref(), &carriers))));
+        accepted.try_filter_map(move |stream| ready(Ok(unless_relayed(stream, relay.as_ref(), &keepers))));
     let stopped = stop.clone().cancelled_owned();
     let serving = supervisor.permanent("the peer server", async move {
         if let Err(error) = peers.serve_with_incoming_shutdown(accepted, stopped).await {
@@ -162,7 +162,7 @@ pub(super) fn start(
     Ok(())
 }
 
-/// Passes a carrier's connection to the relay, and returns any other connection.
+/// Passes a keeper's connection to the relay, and returns any other connection.
 fn unless_relayed(
     stream: TlsStream<AdmittedConnection>,
     relay: Option<&HostRelay>,
@@ -172,9 +172,9 @@ fn unless_relayed(
     if session.alpn_protocol() != Some(RELAY_PROTOCOL) {
         return Some(stream);
     }
-    let carrier = callers.caller(session.peer_certificates().unwrap_or_default());
-    if let (Some(relay), Ok(Principal::Node(carrier))) = (relay, carrier) {
-        relay.accept(stream, carrier);
+    let keeper = callers.caller(session.peer_certificates().unwrap_or_default());
+    if let (Some(relay), Ok(Principal::Node(keeper))) = (relay, keeper) {
+        relay.accept(stream, keeper);
     }
     None
 }

@@ -255,10 +255,10 @@ fn only_the_sites_of_a_routed_address_carry_it() {
         .iter_mut()
         .for_each(|node| node.provider_server = ServerName::new(format!("ns-{}", node.id)).ok());
     check(plan, |cluster| {
-        let carriers = |cluster: &SimulationRun| {
+        let holders = |cluster: &SimulationRun| {
             [0, 1].map(|node| cluster.nodes[node].running().unwrap().context.ip_driver.of(&ip).is_some())
         };
-        assert_eq!((cluster.wait_for_service(10_000 * MS), carriers(cluster)), (0, [true, false]));
+        assert_eq!((cluster.wait_for_service(10_000 * MS), holders(cluster)), (0, [true, false]));
 
         Arc::make_mut(&mut cluster.plan.spec).floating_ips[0].sites = vec!["sbg".parse().unwrap()];
         let change = OperatorAction::Propose(Command::ApplySpec { spec: Arc::clone(&cluster.plan.spec) });
@@ -267,9 +267,9 @@ fn only_the_sites_of_a_routed_address_carry_it() {
         cluster.provider.slow_down(Duration::from_secs(3));
         cluster.wait_for("the new route", 10_000 * MS, |cluster| {
             let is_routed_away = cluster.provider.routing(&ip).unwrap().to == Some(cluster.nodes[1].id);
-            assert!(is_routed_away || carriers(cluster)[0], "the route leads to a host without the address");
+            assert!(is_routed_away || holders(cluster)[0], "the route leads to a host without the address");
             is_routed_away
         });
-        cluster.wait_for("the withdrawal", 5_000 * MS, |cluster| carriers(cluster) == [false, true]);
+        cluster.wait_for("the withdrawal", 5_000 * MS, |cluster| holders(cluster) == [false, true]);
     });
 }

@@ -93,9 +93,9 @@ async fn a_room_stays_at_a_late_upstream_until_its_last_client_leaves() {
 #[tokio::test]
 async fn another_node_does_not_move_a_room_with_tunnels() {
     let upstreams = pair().await;
-    let (carrier, mut entry) = (node(&upstreams, None).await, node(&upstreams, None).await);
-    *entry.book.peer.lock() = Some(carrier.proxy.clone());
-    let (_socket, home) = join(&carrier, ROOM).await;
+    let (keeper, mut entry) = (node(&upstreams, None).await, node(&upstreams, None).await);
+    *entry.book.peer.lock() = Some(keeper.proxy.clone());
+    let (_socket, home) = join(&keeper, ROOM).await;
     assert_sticks(&entry, ROOM, "", &home).await;
     entry.set_verdict(&home, Verdict::Unhealthy);
     assert_sticks(&entry, ROOM, "", &home).await;

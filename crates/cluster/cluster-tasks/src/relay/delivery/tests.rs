@@ -15,8 +15,8 @@ enum Loss {
     OwnerOutput,
     /// Only packets with data, as on a path with a small MTU.
     OwnerOutputOfData,
-    CarrierInput,
-    CarrierOutput,
+    KeeperInput,
+    KeeperOutput,
     /// The client is asleep.
     Client,
 }
@@ -54,7 +54,7 @@ impl Connection {
 
     /// Sends a packet from the socket, and returns whether it reaches the client.
     fn reply(&mut self, has_data: bool) -> bool {
-        if self.loss == Loss::CarrierOutput {
+        if self.loss == Loss::KeeperOutput {
             return false;
         }
         if self.flow.record_reply(&self.header(true, has_data), &mut self.path, self.now) {
@@ -70,7 +70,7 @@ impl Connection {
             return false;
         }
         self.flow.record_request(&self.header(false, has_data), &mut self.path, self.now);
-        self.loss != Loss::CarrierInput
+        self.loss != Loss::KeeperInput
     }
 
     fn probe(&mut self) {
@@ -138,8 +138,8 @@ fn a_loss_that_begins_with_the_move_is_found_and_located() {
         (OwnerInput, &[Idle, Upload, Download, Unread][..], RelayEnd::Owner),
         (OwnerOutput, &[Idle, Upload, Download, Unread], RelayEnd::Owner),
         (OwnerOutputOfData, &[Download], RelayEnd::Owner),
-        (CarrierInput, &[Upload, Download], RelayEnd::Carrier),
-        (CarrierOutput, &[Idle, Upload, Download, Unread], RelayEnd::Carrier),
+        (KeeperInput, &[Upload, Download], RelayEnd::Keeper),
+        (KeeperOutput, &[Idle, Upload, Download, Unread], RelayEnd::Keeper),
     ];
     for (loss, kinds, end) in cases {
         for traffic in kinds {
@@ -152,9 +152,9 @@ fn a_loss_that_begins_with_the_move_is_found_and_located() {
 
 #[test]
 fn a_later_loss_is_found_while_the_client_is_heard() {
-    for loss in [Loss::OwnerOutput, Loss::CarrierInput, Loss::CarrierOutput] {
+    for loss in [Loss::OwnerOutput, Loss::KeeperInput, Loss::KeeperOutput] {
         let found = outcome(Traffic::Upload, loss, 1_000..u32::MAX);
-        let blamed = (loss != Loss::OwnerOutput).then_some(RelayEnd::Carrier); // or else it is the client's own line
+        let blamed = (loss != Loss::OwnerOutput).then_some(RelayEnd::Keeper); // or else it is the client's own line
         assert!(
             found.is_some_and(|(after, end)| after.as_secs() < 5 && end == blamed),
             "{loss:?}: {found:?}"
@@ -183,7 +183,7 @@ fn only_acknowledged_data_without_a_fault_proves_a_way() {
         verdicts.collect::<Vec<_>>()
     };
     assert_eq!(proofs(true, None), [Verdict::Proven]);
-    assert_eq!([proofs(false, None), proofs(true, Some(RelayEnd::Carrier))], [[]; 2]);
+    assert_eq!([proofs(false, None), proofs(true, Some(RelayEnd::Keeper))], [[]; 2]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Reference of all configuration keys, generated from a file's schema: as a manual page, and for `docs/configuration.md`.
+//! Reference of all configuration keys, generated from a file's schema: as a manual page, and for `docs/reference/configuration.md`.
 
 use clap_mangen::roff::{Roff, bold, roman};
 use serde_json::Value;
@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn the_manual_lists_every_key_with_its_default() {
         let (path, page) =
-            (concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/configuration.md"), markdown());
+            (concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/configuration.md"), markdown());
         for expected in [
             "### `[[floating_ip]]`",
             "| `failovers_max` | `2` |",
@@ -170,6 +170,9 @@ mod tests {
             std::fs::write(path, &page).unwrap();
         }
         let is_current = std::fs::read_to_string(path).unwrap() == page;
-        assert!(is_current, "docs/configuration.md is outdated; run this test with TWINSITE_UPDATE_DOCS=1");
+        assert!(
+            is_current,
+            "docs/reference/configuration.md is outdated; run this test with TWINSITE_UPDATE_DOCS=1"
+        );
     }
 }

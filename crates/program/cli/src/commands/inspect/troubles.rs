@@ -4,6 +4,7 @@ mod cluster;
 
 use super::quorum::NodeSurvey;
 use super::status::StatusScreen;
+use crate::commands::operate::moves::plan_text;
 use crate::commands::screens::assert_screen;
 use cluster::{Cluster, GRA, SBG, WITNESS};
 use std::time::Duration;
@@ -148,4 +149,23 @@ fn a_pulled_cable() {
         }
     };
     assert_trouble("pulled-cable", cluster, ["Served", "check its cable", "`twinsite explain`"]);
+}
+
+#[test]
+fn a_plan_is_refused_once_the_target_has_a_fault() {
+    let mut cluster = Cluster::new(|_| {});
+    cluster.fault = |report| {
+        report.load.relays = true;
+        (report.load.rooms, report.load.tunnels) = if report.node == GRA { (30, 212) } else { (0, 0) };
+    };
+    cluster.run(HALF_MINUTE);
+    assert_screen("plan-healthy", &plan_text(&cluster.plan("sbg")));
+    cluster.fault = |report| {
+        for seen in report.floating_ips.values_mut().filter(|_| report.node == SBG) {
+            let why = "the interface `eth0` has no carrier".to_owned();
+            seen.path = PathView::Broken { fault: PathFault::NoCarrier, why };
+        }
+    };
+    cluster.run(HALF_MINUTE);
+    assert_screen("plan-refused", &plan_text(&cluster.plan("sbg")));
 }

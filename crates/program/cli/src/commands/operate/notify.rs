@@ -64,7 +64,7 @@ async fn test_all_hosts(arguments: &ClientArguments) -> Result<Exit, CliError> {
         }
         if deliveries.is_empty() {
             let why = if error.is_empty() {
-                "[notify] has no recipient; docs/alarms.md shows how to add one"
+                "[notify] has no recipient; docs/guides/monitoring.md shows how to add one"
             } else {
                 error
             };
@@ -88,7 +88,7 @@ async fn test_this_host(arguments: &NotifyArguments) -> Result<Exit, CliError> {
     let heartbeat = &loaded.node.notify.heartbeat;
     if targets.is_empty() && heartbeat.is_none() {
         return Err(CliError::Refused(format!(
-            "{}: [notify] has no recipient; docs/alarms.md shows how to add one",
+            "{}: [notify] has no recipient; docs/guides/monitoring.md shows how to add one",
             arguments.config.display()
         )));
     }

@@ -103,7 +103,7 @@ impl Steps<'_> {
             if let Some(count) = member.carried_connections.filter(|count| *count > 0) {
                 let line =
                     format!("{} {}; a client reconnects when that host stops", member.name, carrying(count));
-                self.note(&line, json!({ "carrier": member.name, "connections": count }))?;
+                self.note(&line, json!({ "node": member.name, "connections": count }))?;
             }
         }
         Ok(())

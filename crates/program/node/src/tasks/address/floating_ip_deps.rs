@@ -84,7 +84,7 @@ pub(crate) fn routed_deps(
 }
 
 /// Decides which connections a node serves at a routed address. See the rule "Quorum is three-valued" in
-/// `docs/how-it-works.md`.
+/// `docs/explanation/how-it-works.md`.
 fn admission(quorum: Quorum, policy: Option<OnQuorumUnknown>) -> Admission {
     match (quorum, policy) {
         (Quorum::Known, Some(_)) | (Quorum::Unknown, Some(OnQuorumUnknown::ServeFrozen)) => Admission::Open,

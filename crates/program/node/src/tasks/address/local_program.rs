@@ -1,4 +1,4 @@
-//! Runs the commands of `[program]`, for another program that uses the floating IPs. See `docs/tcp.md`.
+//! Runs the commands of `[program]`, for another program that uses the floating IPs. See `docs/guides/tcp.md`.
 
 use crate::tasks::command::{self, CommandError};
 use crate::tasks::shared::NodeShared;

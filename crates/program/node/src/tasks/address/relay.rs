@@ -161,8 +161,8 @@ impl HostRelay {
         self.predecessors.lock().values().fold(own, |sum, count| sum.saturating_add(*count))
     }
 
-    /// Forwards for the carrier at the other end of a connection, until it is excluded.
-    pub(crate) fn accept(&self, mut stream: TlsStream<AdmittedConnection>, carrier: NodeId) {
+    /// Forwards for the keeper at the other end of a connection, until it is excluded.
+    pub(crate) fn accept(&self, mut stream: TlsStream<AdmittedConnection>, keeper: NodeId) {
         let (connection, session) = stream.get_ref();
         let (began, peer) =
             (connection.accepted_at, credential(session.peer_certificates().unwrap_or_default()));
@@ -172,7 +172,7 @@ impl HostRelay {
             if stream.get_mut().0.register_here().and_then(prefer_latency).is_ok()
                 && let Ok(stream) = CheckedStream::new(stream, peer, &check)
             {
-                relay.serve::<TokioRuntime>(relay_stream::channel(stream), carrier, Some(began)).await;
+                relay.serve::<TokioRuntime>(relay_stream::channel(stream), keeper, Some(began)).await;
             }
         });
     }

@@ -173,7 +173,7 @@ fn forecast(state: &State, forecast: &Forecast) -> v1::Forecast {
 }
 
 /// Converts the plan of a move.
-pub(crate) fn plan(state: &State, plan: &Plan) -> v1::Plan {
+pub fn plan(state: &State, plan: &Plan) -> v1::Plan {
     let name = |node: Option<NodeId>| node.map(|node| state.node_name(node)).unwrap_or_default();
     let moves_media = state.spec.as_ref().is_some_and(|spec| {
         let address = spec.floating_ip(&plan.ip).map(|ip| ip.address);
@@ -204,7 +204,7 @@ pub(crate) fn plan(state: &State, plan: &Plan) -> v1::Plan {
         keeps_connections: plan.keeps_connections,
         stranded_tunnels: plan.stranded_tunnels,
         failed_relays: plan.failed_relays.iter().map(|node| name(Some(*node))).collect(),
-        carried_connections: plan.carriers.iter().map(|(node, count)| (name(Some(*node)), *count)).collect(),
+        carried_connections: plan.keepers.iter().map(|(node, count)| (name(Some(*node)), *count)).collect(),
     }
 }
 

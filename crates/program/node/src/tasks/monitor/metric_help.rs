@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-const MANUAL: &str = include_str!("../../../../../../docs/metrics.md");
+const MANUAL: &str = include_str!("../../../../../../docs/reference/metrics.md");
 
 static DESCRIPTIONS: LazyLock<BTreeMap<&str, &str>> = LazyLock::new(|| {
     let row = |line: &'static str| {

@@ -1,4 +1,4 @@
-//! The reasons for which an address may stay at a holder that does not serve. `docs/how-it-works.md` lists them. Each is
+//! The reasons for which an address may stay at a holder that does not serve. `docs/explanation/safety.md` lists them. Each is
 //! derived from the world at every step, so it ends when its cause ends.
 
 use super::liveness::{Excuse, NodeSet, PLACES_MAX, Visibility};

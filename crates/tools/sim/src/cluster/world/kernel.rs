@@ -32,7 +32,7 @@ struct Rules {
     answered: BTreeMap<FloatingIpName, Token>,
     /// End of the period in which this machine is exempt from the checks. It was paused together with its
     /// clock, which a hypervisor can do and the guest cannot detect. See the lease's clock assumptions in
-    /// `docs/how-it-works.md`.
+    /// `docs/explanation/safety.md`.
     excused: TrueTime,
     /// Obstacle between clients and this host.
     obstacle: Option<Obstacle>,

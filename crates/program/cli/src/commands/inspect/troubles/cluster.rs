@@ -14,10 +14,11 @@ use twinsite_controller::{
 };
 use twinsite_model::spec::{SessionsSpec, UpstreamSpec, from_toml};
 use twinsite_model::{
-    BootTime, ClusterSpec, Command, NodeId, Proposal, ProviderCallOutcome, RedisIncarnation, WallTime,
+    BootTime, ClusterSpec, Command, MoveKind, MoveRequest, MoveTarget, NodeId, Proposal, ProviderCallOutcome,
+    RedisIncarnation, WallTime,
 };
 use twinsite_node::tasks::notification_text::Notification;
-use twinsite_node::tasks::{explanation, problem_messages, reported_health};
+use twinsite_node::tasks::{explanation, plan, problem_messages, reported_health};
 
 pub(super) const GRA: NodeId = NodeId(1);
 pub(super) const SBG: NodeId = NodeId(3);
@@ -195,6 +196,19 @@ impl Cluster {
             ..Default::default()
         };
         NodeView { explanations: explained.map(|it| explanation(state, &it)).collect(), ..response.into() }
+    }
+
+    /// Returns the plan of a switchover to another site.
+    pub(super) fn plan(&self, site: &str) -> v1::Plan {
+        let ((now, wall), InMemoryCluster { state, leader, .. }) = (self.times(), &self.core);
+        let request = MoveRequest {
+            ip: "public".parse().unwrap(),
+            kind: MoveKind::Switchover,
+            to: MoveTarget::Site(site.parse().unwrap()),
+            overrides: Vec::new(),
+            closes: false,
+        };
+        plan(state, &leader.plan(now, wall, state, &request).unwrap())
     }
 
     /// Returns the messages about the raised alarms that people get.

@@ -1,4 +1,4 @@
-//! Opens the carrier's connections to other processes.
+//! Opens the keeper's connections to other processes.
 
 use crate::peer::relay_stream::{self, RELAY_PROTOCOL};
 use arc_swap::ArcSwap;

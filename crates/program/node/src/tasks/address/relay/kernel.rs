@@ -81,7 +81,7 @@ impl RelayKernel for HostKernel {
     fn reset(&self, address: IpAddr, clients: Vec<ConnectionTuple>, may: Box<dyn Fn() -> bool + Send>) {
         self.runtime.spawn_blocking(move || {
             if let Err(error) = tickle_clients(address, move || clients.clone(), &may) {
-                tracing::warn!(ip = %address, %error, "resetting the clients of a lost carrier failed");
+                tracing::warn!(ip = %address, %error, "resetting the clients of a lost keeper failed");
             }
         });
     }
