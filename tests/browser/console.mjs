@@ -195,15 +195,15 @@ const steps = {
     // The failed probe quotes the name of the missing file.
     spec.upstream.push({ name: "unreadable", site: spec.upstream[0].site, address: `127.0.0.1:${upstream.address().port}`, protocol: "https", tls: { ca_file: `/${MARKUP}` } });
     assert.equal(await admin.send("/twinsite.v1.MaintenanceService/ApplySpec", admin.secret, { spec_json: JSON.stringify(spec) }), 200);
-    await page.locator(".site").getByText("<img src=x").waitFor();
+    await page.locator(".site").getByText("<img src=x").first().waitFor();
     await page.getByRole("button", { name: "Pause…" }).click();
     await page.getByLabel("Reason").fill(MARKUP);
     await confirmButton(page, "Pause").click();
     // The unhealthy upstream becomes a problem too, with the same markup.
-    await page.getByRole("region", { name: "Problems" }).getByText("admin demo from").filter({ hasText: MARKUP }).waitFor();
+    await page.getByRole("region", { name: "Problems" }).getByText("Warning: admin demo from").filter({ hasText: MARKUP }).waitFor();
     await page.getByRole("button", { name: "Drain gra-meet-1" }).click();
     await confirmButton(page, "Drain").click();
-    await page.getByText("gra-meet-1: draining", { exact: false }).waitFor();
+    await page.getByText("gra-meet-1: draining", { exact: false }).first().waitFor();
     assert.deepEqual([await page.locator("img").count(), await page.evaluate(() => window.injected)], [0, undefined]);
     await inspect(page, "problems");
   },

@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader, Lines};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
-use twinsite_tests::{CommandOutput, assert_drill_holds, profile, program, retry, run};
+use twinsite_tests::{CommandOutput, assert_drill_holds, http_get, profile, program, retry, run};
 
 /// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(20);
@@ -177,8 +177,15 @@ fn the_version_has_the_commit() {
 }
 
 #[test]
-fn debug_logs_name_the_move_and_the_lease() {
+fn debug_logs_name_the_move_and_the_lease_but_no_room() {
     let demo = Demo::with(&["demo", "--embedded"], "debug");
+    let address = demo.introduction.iter().find_map(|line| line.split_once("http://")).unwrap().1;
+    let address = address.split(['/', ' ', ',']).next().unwrap().parse().unwrap();
+    retry("a placed room", SOON, || {
+        http_get(address, "/socket.io/?roomId=a-secret-room");
+        let sessions = demo.text(&["sessions"]);
+        sessions.starts_with("1 room").then_some(()).ok_or(sessions)
+    });
     demo.text(&["switchover", "--to", "sbg"]);
     retry("the spans in the logs", SOON, || {
         let hosts = fs::read_dir(demo.directory()).unwrap().flatten();
@@ -189,6 +196,8 @@ fn debug_logs_name_the_move_and_the_lease() {
             has("kind=\"switchover\"", "move ended") && has("lease{ip=public}", "releasing a floating IP");
         is_complete.then_some(()).ok_or(logs.clone())
     });
+    let found = Command::new("grep").args(["-rl", "a-secret-room"]).arg(demo.directory()).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&found.stdout), "", "these files have the room's name");
 }
 
 #[test]
@@ -231,7 +240,9 @@ fn check_read_commands(demo: &Demo) {
         twinsite_model::Timing::of(profile()).heartbeat.as_millis() as f64
     );
     let wan = run(&["check", "--timing", "--profile", "wan"]);
-    insta::assert_snapshot!("timing_of_wan", wan.out);
+    // The rest depends on the clusters that run on this machine.
+    let inequalities: Vec<_> = wan.out.split_inclusive("a longer lease.\n").collect();
+    insta::assert_snapshot!("timing_of_wan", inequalities[0]);
 
     for shell in ["bash", "zsh", "fish"] {
         let output = run(&["completion", shell]);

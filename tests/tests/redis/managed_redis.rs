@@ -205,7 +205,7 @@ async fn sessions_survive_every_redis_fault() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_isolated_site_stops_using_its_redis_before_failover() {
-    let Some(lab) = TestCluster::start_with_managed_redis().await else { return };
+    let Some(mut lab) = TestCluster::start_with_managed_redis().await else { return };
     for _ in 0..count("TWINSITE_ROUNDS", 1) {
         let primary = lab.redis_pair();
         let layout = lab.cluster.layout();
@@ -216,6 +216,8 @@ async fn an_isolated_site_stops_using_its_redis_before_failover() {
         lab.wait_for_other_primary(&primary);
         clients.wait_for_writes();
         cut_off(&lab, &site, false);
+        // The guardian kills an isolated owner that is late with its release. On a real host, systemd starts it again.
+        lab.wait_supervised("every node", SOON, twinsite_tests::all_are_reporting);
         assert_ne!(lab.redis_pair(), primary, "the other site went on");
         clients.wait_for_writes();
         let errors = clients.errors.load(Ordering::Relaxed);
