@@ -322,6 +322,7 @@ impl EvaluationPass<'_> {
         // Kept out of `conditions`, because those forbid drills.
         conditions.extend(certificates::alarm(&view));
         conditions.extend(certificates::order_alarms(&view));
+        conditions.extend(alarms::awaiting_moves(&view));
         if !alarms::hears_majority(&view, self.controller.me) {
             // The others may have another leader, and this node's state may be outdated.
             conditions.retain(|alarm| !alarm.is_critical() || view.leader_term.alarms.contains(alarm));

@@ -104,6 +104,17 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
     alarms
 }
 
+/// Returns the raised alarms about failing probes whose address is moving. Only the end of the move shows whether it has helped.
+pub(crate) fn awaiting_moves<'v>(view: &'v View<'_>) -> impl Iterator<Item = Alarm> + 'v {
+    let awaits_move = |alarm: &&Alarm| {
+        let Alarm::Drift { ip, what: Drift::OutsideSilent | Drift::PortSilent { .. } } = alarm else {
+            return false;
+        };
+        view.operation(ip).is_some()
+    };
+    view.leader_term.alarms.iter().filter(awaits_move).cloned()
+}
+
 /// Returns the alarms for an owner's faults that affect clients.
 fn owner_alarms(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Alarm> {
     let found = grade::findings(view, ip, node);

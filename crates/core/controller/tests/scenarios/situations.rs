@@ -267,6 +267,20 @@ fn a_fault_that_follows_the_owner_moves_the_address_ever_less() {
 }
 
 #[test]
+fn a_move_that_does_not_help_ends_no_alarm() {
+    let mut cluster = cluster();
+    cluster.network.closed.insert((GRA, 443));
+    let has_alarm = |cluster: &Cluster| cluster.core.leader.alarms().iter().any(Alarm::is_critical);
+    cluster.run_until("the move", |cluster| cluster.moves_wanted() > 1);
+    close_everywhere(&mut cluster, 443);
+    for _ in 0..160 {
+        cluster.run(SECOND / 4);
+        assert!(has_alarm(&cluster), "at {:?}", cluster.now);
+    }
+    assert_eq!(cluster.owner_node(), Some(SBG));
+}
+
+#[test]
 fn a_rate_limit_for_probes_moves_the_address_once() {
     let mut cluster = cluster();
     keep_traffic(&mut cluster);
