@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [strict, packages, exercises, scenarios, availability, stress, provider, rooms, logins, meetings, https, kills, overload, freezes, flips, fuzz, models, simulation]
+        part: [crates, address, cluster, founding, meetings, operation, traffic, rehearsal, packages, core-drills, provider-drills, lab-drills, other-drills, fuzz, models, simulation]
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     container:
@@ -23,7 +23,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: git config --global --add safe.directory "$PWD"
-      - run: cargo xtask accept ${{ matrix.part }}
+      - run: cargo xtask accept --long ${{ matrix.part }}
       - uses: actions/upload-artifact@v6
         if: always()
         with:

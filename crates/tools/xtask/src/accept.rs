@@ -1,17 +1,17 @@
-//! `cargo xtask accept`: runs the long checks with their full counts, which takes an hour or more. Each part
-//! keeps its report under `target/reports`. An interrupted part resumes, as long as the revision is the same.
+//! `cargo xtask accept`: runs the parts of tier 3. Each part keeps its report under `target/reports`.
+//! An interrupted part resumes, as long as the revision is the same.
+
+mod parts;
 
 use crate::child::capture;
-use crate::drills::{self, RUN_TIME};
 use crate::error::{TaskError, describe};
 use crate::folders::{root, target};
-use crate::prerequisites::{self, lab};
+use crate::prerequisites;
 use crate::results::{self, reports};
-use crate::run::{about, build, cargo, output, run, run_within, settle_disk, time_limit};
-use crate::simulate::{timed_sweep, unused_seed};
-use crate::test::{nextest, take_skipped};
-use crate::tools::found;
-use clap::Args;
+use crate::run::{about, build, output, run, run_within, settle_disk, time_limit};
+use crate::test::take_skipped;
+use clap::{Args, ValueEnum};
+use parts::{Counts, Job, JobKind, Part};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,66 +23,25 @@ use twinsite_scheduling::CpuIdleInhibitor;
 /// Arguments of `cargo xtask accept`.
 #[derive(Args)]
 pub struct AcceptArguments {
-    /// Run only this part: strict, packages, exercises, scenarios, availability, stress, provider, rooms, logins, meetings,
-    /// https, kills, overload, freezes, flips, fuzz, models, simulation; all parts if omitted
-    name: Option<String>,
-    /// Freeze each holder of an address this many times, in the part `freezes`
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
-    freezes: u32,
+    /// Run only these parts; all parts if omitted
+    parts: Vec<Part>,
+    /// Use the long counts, with which a part can take hours
+    #[arg(long)]
+    long: bool,
     /// Start over, ignoring the results of an earlier run of this revision
     #[arg(long)]
     again: bool,
+    /// After a fix, repeat only the items that have not passed, although the revision has changed
+    #[arg(long, conflicts_with = "again")]
+    failed: bool,
 }
-
-/// Number of consecutive runs of each core drill.
-const CORE_RUNS: u32 = 20;
-/// Number of consecutive runs of each other drill.
-const RUNS: u32 = 5;
-/// Number of consecutive runs of each scenario with `twinsite drill run`.
-const DRILL_RUNS: u32 = 3;
-/// Number of consecutive runs of a lab drill, which takes half a minute on a slow network.
-const LAB_RUNS: u32 = 3;
-
-/// Scenarios with a provider whose tasks sometimes fail, stick or end late.
-const WITH_A_PROVIDER: [&str; 2] = ["provider-site-loss", "provider-switchover"];
-/// Number of consecutive runs of each provider scenario.
-const PROVIDER_RUNS: u32 = 100;
-/// The same for Hetzner, which allows 50 moves an hour. A run moves the address twice.
-const HETZNER_RUNS: u32 = 10;
-
-/// Scenarios in which a healthy standby must take over within the limit of the liveness rule.
-const AVAILABILITY: [&str; 9] = [
-    "address-taken-out",
-    "carrier-lost",
-    "gateway-drops-owner",
-    "interface-wrong",
-    "owners-killed",
-    "port-dropped",
-    "proxies-and-instances-down",
-    "standby-certificate-ended",
-    "upstreams-unreachable",
-];
-
-/// The scenario in which every path loses packets for a minute. Its 20 runs in the part `availability` take 20 minutes.
-const LOSSY: &str = "light-loss-everywhere";
 
 /// The exit code of a drill during which the machine stalled.
 const CODE_DISTURBED: i32 = 5;
 
-/// Selects the end-to-end tests.
-const E2E: &str = "binary(e2e)";
-/// Selects the tests of the package, the image and the playbooks.
-const PACKAGES: &str =
-    "(binary(e2e) & test(/^(operation::package|operation::playbooks|operation::lifecycle)::/))";
-
-/// Time that the part `simulation` gives to new seeds.
-const SIMULATION_TIME: Duration = Duration::from_hours(1);
-
 /// The report of one part.
 #[derive(Default, Serialize, Deserialize)]
 struct Report {
-    /// The tested revision.
-    revision: String,
     machine: String,
     /// The result of each item.
     items: BTreeMap<String, Item>,
@@ -91,6 +50,8 @@ struct Report {
 /// One item of a part.
 #[derive(Serialize, Deserialize)]
 struct Item {
+    /// The tested revision.
+    revision: String,
     passed: bool,
     seconds: f64,
     /// The command that reproduces it.
@@ -113,64 +74,27 @@ impl Item {
     }
 }
 
-/// The command for one item.
-struct Job {
-    item: String,
-    command: Command,
-    kind: JobKind,
-    /// Its duration on two cores, from which its deadline follows.
-    expected: Duration,
-}
-
-#[derive(PartialEq, Eq)]
-enum JobKind {
-    /// A drill, whose standard output is a JSON report to be kept.
-    Drill,
-    Tests,
-    Other,
-}
-
 pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
-    let parts = [
-        "strict",
-        "packages",
-        "exercises",
-        "scenarios",
-        "availability",
-        "stress",
-        "provider",
-        "rooms",
-        "logins",
-        "meetings",
-        "https",
-        "kills",
-        "overload",
-        "freezes",
-        "flips",
-        "fuzz",
-        "models",
-        "simulation",
-    ];
-    let wanted: Vec<_> = match &arguments.name {
-        Some(name) if parts.contains(&name.as_str()) => vec![name.as_str()],
-        Some(name) => {
-            let known = parts.join(", ");
-            return Err(TaskError::Failed(format!("there is no part `{name}`; choose one of {known}")));
-        }
-        None => parts.to_vec(),
-    };
+    let wanted = if arguments.parts.is_empty() { Part::value_variants() } else { &arguments.parts };
     prerequisites::for_tests()?;
-    if wanted.contains(&"packages") {
+    if wanted.contains(&Part::Packages) {
         prerequisites::for_packages();
     }
-    if wanted.contains(&"strict") {
+    if wanted.contains(&Part::Founding) {
         prerequisites::for_services();
     }
+    let (counts, suffix) = if arguments.long { (Counts::Long, "-long") } else { (Counts::Short, "") };
+    let revision = revision();
     let mut planned = Vec::new();
     for part in wanted {
-        let (report, mut jobs) = (Report::open(part, arguments.again), jobs(part, arguments.freezes)?);
+        let (mut jobs, part) = (part.jobs(counts)?, part.name() + suffix);
+        let mut report = Report::open(&part);
+        report.items.retain(|name, item| {
+            let is_current = arguments.failed || (item.revision == revision && !arguments.again);
+            is_current && item.is_done() && jobs.iter().any(|job| job.item == *name)
+        });
         let all = jobs.len();
-        jobs.retain(|job| !report.items.get(&job.item).is_some_and(Item::is_done));
+        jobs.retain(|job| !report.items.contains_key(&job.item));
         let expected = jobs.iter().map(|job| job.expected).sum();
         anstream::println!("{part}: {} of {all} items are left, {}", jobs.len(), about(expected));
         planned.push((part, report, jobs));
@@ -186,12 +110,12 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
     let _awake = CpuIdleInhibitor::keep();
     let mut failed = 0;
     for (part, report, jobs) in planned {
-        failed += run_part(part, report, jobs)?;
+        failed += run_part(&part, &revision, report, jobs)?;
     }
     if failed == 0 { Ok(()) } else { Err(TaskError::Failed(format!("{failed} items failed"))) }
 }
 
-fn run_part(part: &str, mut report: Report, jobs: Vec<Job>) -> Result<usize, TaskError> {
+fn run_part(part: &str, revision: &str, mut report: Report, jobs: Vec<Job>) -> Result<usize, TaskError> {
     for mut job in jobs {
         let (command, limit) = (describe(&job.command), time_limit(job.expected));
         anstream::println!("{part}: {}: {command} ({}) ...", job.item, about(job.expected));
@@ -223,7 +147,10 @@ fn run_part(part: &str, mut report: Report, jobs: Vec<Job>) -> Result<usize, Tas
         for line in &left_out {
             anstream::println!("{part}: {}: skipped {line}", job.item);
         }
-        report.items.insert(job.item, Item { passed, seconds, command, left_out, disturbed, measured });
+        let revision = revision.to_owned();
+        report
+            .items
+            .insert(job.item, Item { revision, passed, seconds, command, left_out, disturbed, measured });
         report.save(part)?;
     }
     let passed = report.items.values().filter(|item| item.is_done()).count();
@@ -258,146 +185,6 @@ fn measured_by_tests(file: &Path) -> Option<serde_json::Value> {
     Some(lines.collect())
 }
 
-fn jobs(part: &str, freezes: u32) -> Result<Vec<Job>, TaskError> {
-    Ok(match part {
-        "strict" => {
-            vec![strict_tests("every test alone, with strict times", &format!("all() - {PACKAGES}"), 95)]
-        }
-        "packages" => vec![strict_tests("package, image, playbooks and a cluster's years", PACKAGES, 25)],
-        "models" => {
-            let mut command = cargo(&["test", "--manifest-path", "crates/tools/models/Cargo.toml"]);
-            command.env("CARGO_TARGET_DIR", target().join("models"));
-            let item = "every state of both models".to_owned();
-            vec![Job { item, command, kind: JobKind::Other, expected: Duration::from_mins(5) }]
-        }
-        "exercises" => demo_drills()?,
-        "scenarios" => scenarios(DRILL_RUNS, |_| true)?,
-        "availability" => {
-            let mut jobs = scenarios(CORE_RUNS, |name| AVAILABILITY.contains(&name) || name == LOSSY)?;
-            jobs.push(tests("900 days, 20 times", E2E, "day_900", ("TWINSITE_ROUNDS", "20"), 20));
-            jobs
-        }
-        "stress" => vec![tests(
-            "all processors busy for 10 minutes, lan and wan",
-            E2E,
-            "busy_host::",
-            ("TWINSITE_STRESS_SECONDS", "600"),
-            22,
-        )],
-        "provider" => {
-            let mut all = scenarios(PROVIDER_RUNS, |name| WITH_A_PROVIDER.contains(&name))?;
-            all.extend(scenarios(HETZNER_RUNS, |name| name.starts_with("provider-hetzner"))?);
-            all
-        }
-        "rooms" => vec![tests("rooms, 20", E2E, "traffic::rooms::", ("TWINSITE_ROUNDS", "20"), 10)],
-        "logins" => {
-            let rounds = ("TWINSITE_ROUNDS", "50");
-            vec![
-                tests("everything that happens to a Redis, 50 times", E2E, "logins::", rounds, 15),
-                tests("writes on every host, 50 times", E2E, "managed_redis::", rounds, 15),
-            ]
-        }
-        "meetings" => vec![tests(
-            "meetings of real Socket.IO clients, 20 times",
-            E2E,
-            "meetings::",
-            ("TWINSITE_ROUNDS", "20"),
-            45,
-        )],
-        "https" => {
-            vec![tests("renewals with takeovers, 21", E2E, "founding::acme::", ("TWINSITE_ROUNDS", "21"), 20)]
-        }
-        "kills" => vec![tests("kills, 200", E2E, "kills::", ("TWINSITE_KILLS", "200"), 3)],
-        "overload" => vec![tests(
-            "10 times as many clients as there is room for, for 60 s",
-            E2E,
-            "overload::",
-            ("TWINSITE_OVERLOAD_SECONDS", "60"),
-            2,
-        )],
-        "fuzz" => vec![
-            tests(
-                "3,000,000 new inputs for every decoder",
-                "all()",
-                "fuzz_",
-                ("PROPTEST_CASES", "3000000"),
-                180,
-            ),
-            Job {
-                item: "four readers with `cargo fuzz`, 10 minutes each".to_owned(),
-                command: cargo(&["xtask", "fuzz"]),
-                kind: JobKind::Other,
-                expected: Duration::from_mins(55),
-            },
-        ],
-        "freezes" => {
-            let count = freezes.to_string();
-            let item =
-                format!("{count} frozen holders of an address of each kind, with each layer of the dead-man");
-            vec![tests(
-                &item,
-                "binary(netlink)",
-                "frozen",
-                ("TWINSITE_FREEZES", &count),
-                freezes.div_ceil(5).into(),
-            )]
-        }
-        "flips" => vec![tests("every byte", "kind(lib)", "flip", ("TWINSITE_FLIPS", "all"), 30)],
-        _ => vec![Job {
-            item: "new seeds for an hour".to_owned(),
-            command: timed_sweep(SIMULATION_TIME, unused_seed()),
-            kind: JobKind::Other,
-            expected: SIMULATION_TIME,
-        }],
-    })
-}
-
-fn demo_drills() -> Result<Vec<Job>, TaskError> {
-    let redis = found("redis-server");
-    let lab = lab();
-    if let Err(why) = &lab {
-        anstream::println!("exercises: skipping those that need a lab: {why}");
-    }
-    let wanted = drills::all()?
-        .into_iter()
-        .filter(|drill| (redis || drill.store == "embedded") && (lab.is_ok() || !drill.needs_lab));
-    let jobs = wanted.map(|drill| {
-        let runs = match (drill.needs_lab, drill.is_core) {
-            (true, _) => LAB_RUNS,
-            (false, true) => CORE_RUNS,
-            (false, false) => RUNS,
-        };
-        let mut command = drill.command(runs, "lan");
-        command.arg("--json");
-        Job {
-            item: format!("{}, {}", drill.name, drill.store),
-            command,
-            kind: JobKind::Drill,
-            expected: RUN_TIME * runs,
-        }
-    });
-    Ok(jobs.collect())
-}
-
-/// Builds a job for every scenario, run as an operator would: in a lab, if one can be created here.
-fn scenarios(runs: u32, wanted: impl Fn(&str) -> bool) -> Result<Vec<Job>, TaskError> {
-    let redis = found("redis-server");
-    let lab = lab();
-    if let Err(why) = &lab {
-        anstream::println!("scenarios: using loopback addresses, and skipping those that need a lab: {why}");
-    }
-    let drills = drills::operator_drills()?
-        .into_iter()
-        .filter(|drill| wanted(&drill.name))
-        .filter(|drill| (redis || !drill.needs_redis) && (lab.is_ok() || !drill.needs_lab));
-    let jobs = drills.map(|drill| {
-        let mut command = drill.command(runs);
-        command.arg("--json");
-        Job { item: drill.name, command, kind: JobKind::Drill, expected: RUN_TIME * runs }
-    });
-    Ok(jobs.collect())
-}
-
 /// Trims a drill's report. Keeps its numbers, and keeps the timelines only if it failed.
 fn numbers(mut measured: serde_json::Value) -> serde_json::Value {
     if measured["verdict"] == "pass" {
@@ -410,36 +197,15 @@ fn numbers(mut measured: serde_json::Value) -> serde_json::Value {
     measured
 }
 
-/// Builds a job that runs tests one at a time, with strict times and new random inputs.
-fn strict_tests(item: &str, filter: &str, minutes: u64) -> Job {
-    let mut command = nextest();
-    command.args(["--profile=accept", "--filterset", filter]);
-    command.env("TWINSITE_STRICT", "1").env("PROPTEST_RNG_SEED", unused_seed().to_string());
-    Job { item: item.to_owned(), command, kind: JobKind::Tests, expected: Duration::from_mins(minutes) }
-}
-
-/// Builds a job that runs the tests with `name` in their name, with their full count instead of a sample.
-fn tests(item: &str, binaries: &str, name: &str, (variable, count): (&str, &str), minutes: u64) -> Job {
-    let mut job = strict_tests(item, &format!("{binaries} & test({name})"), minutes);
-    job.command.env(variable, count);
-    job
-}
-
 impl Report {
     fn path(part: &str) -> PathBuf {
         reports().join(format!("{part}.json"))
     }
 
-    /// The report of an earlier run of this revision, or a new one.
-    fn open(part: &str, again: bool) -> Self {
-        let revision = revision();
+    /// The report of the last run, or a new one.
+    fn open(part: &str) -> Self {
         let earlier = fs::read(Self::path(part)).ok().and_then(|json| serde_json::from_slice(&json).ok());
-        match earlier {
-            Some(Self { revision: of, machine, items }) if of == revision && !again => {
-                Self { revision: of, machine, items }
-            }
-            _ => Self { revision, machine: machine(), items: BTreeMap::new() },
-        }
+        Self { machine: machine(), ..earlier.unwrap_or_default() }
     }
 
     fn save(&self, part: &str) -> Result<(), TaskError> {
@@ -480,6 +246,7 @@ pub fn machine() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::drills::RUN_TIME;
 
     #[test]
     fn only_a_disturbed_drill_is_repeated_and_only_once() {

@@ -1,4 +1,4 @@
-//! `cargo xtask`: checks and packages this project. One command runs a sample of the checks, and one the full counts.
+//! `cargo xtask`: checks and packages this project. One command runs a sample of the checks, and one the strict ones.
 
 #![allow(unreachable_pub, reason = "a binary has no exports; `pub` marks a module's interface")]
 
@@ -32,7 +32,7 @@ use std::process::ExitCode;
 #[command(
     name = "cargo xtask",
     about = "Test and package this project",
-    after_help = "Examples:\n  cargo xtask test\n  cargo xtask accept exercises\n  cargo xtask sim --for 10m\n  cargo xtask bench failover\n  cargo xtask package"
+    after_help = "Examples:\n  cargo xtask test\n  cargo xtask accept core-drills\n  cargo xtask sim --for 10m\n  cargo xtask bench failover\n  cargo xtask package"
 )]
 struct Arguments {
     #[command(subcommand)]
@@ -47,7 +47,7 @@ enum Task {
     Lint,
     /// Fuzz the readers of HTTP/1, RESP, Caddyfiles and TOML with `cargo fuzz`
     Fuzz(fuzz::FuzzArguments),
-    /// Run the long checks in full; resumes an earlier run of the same revision; reports in target/reports
+    /// Run the strict checks, in three hours at most; resumes an earlier run of the same revision; reports in target/reports
     Accept(accept::AcceptArguments),
     /// Compare with other programs, in the same run; reports in target/reports
     Bench(bench::BenchArguments),
