@@ -1506,6 +1506,9 @@ pub struct Problem {
     /// The floating IPs that it keeps from being served.
     #[prost(string, repeated, tag = "10")]
     pub unserved: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The page and heading of the manual that explain the repair, such as docs/alarms.md#twinsitenoquorum.
+    #[prost(string, tag = "11")]
+    pub runbook: ::prost::alloc::string::String,
 }
 /// The most important fact about the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

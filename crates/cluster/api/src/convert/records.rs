@@ -116,7 +116,15 @@ pub fn quorum_loss_to_pb(loss: &QuorumLossText) -> (v1::Headline, v1::Problem) {
 }
 
 fn problem_to_pb(text: ProblemText, is_critical: bool) -> v1::Problem {
-    let ProblemText { title, effect, remedy, consequences } = text;
+    let ProblemText { title, effect, remedy, consequences, runbook } = text;
     let severity = if is_critical { v1::Severity::Critical } else { v1::Severity::Warning };
-    v1::Problem { severity: severity.into(), title, effect, remedy, consequences, ..v1::Problem::default() }
+    v1::Problem {
+        severity: severity.into(),
+        title,
+        effect,
+        remedy,
+        consequences,
+        runbook,
+        ..v1::Problem::default()
+    }
 }

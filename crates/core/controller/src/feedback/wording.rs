@@ -2,6 +2,7 @@
 
 mod alarms;
 mod no_quorum;
+mod runbooks;
 
 pub use alarms::{NodeNameLookup, consequence, describe_alarm};
 pub use no_quorum::{QuorumLoss, QuorumLossText};
@@ -27,6 +28,8 @@ pub struct ProblemText {
     pub remedy: String,
     /// Further effects of the cause.
     pub consequences: Vec<String>,
+    /// The page and heading of the manual that explain the repair.
+    pub runbook: String,
 }
 
 impl Summary {
@@ -102,7 +105,13 @@ impl Summary {
         let more = consequences.len().saturating_sub(ITEMS_MAX);
         consequences.truncate(ITEMS_MAX);
         consequences.extend((more > 0).then(|| format!("{more} more")));
-        ProblemText { title, effect, remedy: remedy(state, problem), consequences }
+        ProblemText {
+            title,
+            effect,
+            remedy: remedy(state, problem),
+            consequences,
+            runbook: runbooks::of(problem),
+        }
     }
 }
 

@@ -15,7 +15,7 @@ pub(crate) struct Problem {
     pub title: String,
     pub consequence: String,
     pub remedy: String,
-    /// The consequences of the cause, one line each.
+    /// The consequences of the cause, one line each, and then the runbook.
     pub details: Vec<String>,
     /// The floating IP that it concerns, if there is exactly one.
     pub ip: Option<String>,
@@ -76,8 +76,9 @@ fn of_cluster(known: &v1::Problem) -> Problem {
         v1::Repair::Rollback => Some(Repair::Rollback),
         v1::Repair::Unspecified => None,
     };
+    let runbook = (!known.runbook.is_empty()).then(|| format!("Runbook: {}", known.runbook));
     Problem {
-        details: known.consequences.clone(),
+        details: known.consequences.iter().cloned().chain(runbook).collect(),
         ip: (!known.floating_ip.is_empty()).then(|| known.floating_ip.clone()),
         action,
         spec_revision: (action == Some(Repair::Rollback)).then_some(known.spec_revision),

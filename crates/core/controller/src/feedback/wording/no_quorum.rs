@@ -1,6 +1,6 @@
 //! What follows from a lost quorum for each address, as far as one node can tell.
 
-use super::{ProblemText, address, list};
+use super::{ProblemText, address, list, runbooks};
 use crate::report::OutsideView;
 use std::collections::{BTreeMap, BTreeSet};
 use twinsite_model::spec::FloatingIpSpec;
@@ -115,8 +115,13 @@ impl QuorumLoss {
             "Start them with `systemctl start twinsite-node`, or repair their network. \
              Only if they are lost permanently, run `twinsite recover` on a survivor."
         };
-        let problem =
-            ProblemText { title, effect: format!("{headline}."), remedy: remedy.to_owned(), consequences };
+        let problem = ProblemText {
+            title,
+            effect: format!("{headline}."),
+            remedy: remedy.to_owned(),
+            consequences,
+            runbook: runbooks::named("no-quorum"),
+        };
         let unserved =
             ips.filter(|ip| self.fate(state, ip) == Fate::Down).map(|ip| ip.name.clone()).collect();
         QuorumLossText { headline, problem, unserved, is_only_cut_off }

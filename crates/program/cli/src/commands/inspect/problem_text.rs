@@ -23,6 +23,9 @@ pub(super) fn summary(health: &v1::ClusterHealth) -> String {
             one_line(&problem.remedy)
         ));
         text.extend(problem.consequences.iter().map(|line| format!("             - {}\n", one_line(line))));
+        if !problem.runbook.is_empty() {
+            text.push_str(&format!("             Runbook: {}\n", one_line(&problem.runbook)));
+        }
     }
     if health.problems.is_empty() {
         text.extend(health.alarms.iter().map(|alarm| format!("  ALARM      {}\n", one_line(&alarm.title))));
@@ -37,6 +40,7 @@ pub(super) fn problem_json(problem: &v1::Problem) -> Value {
         "effect": problem.effect,
         "remedy": problem.remedy,
         "consequences": problem.consequences,
+        "runbook": problem.runbook,
         "floating_ip": (!problem.floating_ip.is_empty()).then_some(&problem.floating_ip),
         "unserved": problem.unserved,
         "alarms": problem.alarms,

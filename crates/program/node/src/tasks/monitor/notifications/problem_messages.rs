@@ -51,14 +51,15 @@ pub fn of_quorum_loss(loss: &QuorumLossText) -> Notification {
 
 /// The title and the first line have the effect on users, the cause and the next step. A phone shows only the title, so an outage comes first.
 fn of_problem(about: &str, problem: &ProblemText, is_down: bool) -> Notification {
-    let ProblemText { title: cause, effect, remedy, consequences } = problem;
+    let ProblemText { title: cause, effect, remedy, consequences, runbook } = problem;
     let (title, first) = if is_down {
         (effect.trim_end_matches('.'), format!("{cause}."))
     } else {
         (&**cause, effect.clone())
     };
     let lines = std::iter::once(format!("{first} {remedy}"))
-        .chain(consequences.iter().map(|line| format!("{line}.")));
+        .chain(consequences.iter().map(|line| format!("{line}.")))
+        .chain([format!("Runbook: {runbook}")]);
     Notification::new(
         NotificationUrgency::Alarm,
         about,

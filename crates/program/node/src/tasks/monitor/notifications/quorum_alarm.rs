@@ -66,7 +66,13 @@ mod tests {
 
     fn loss(is_only_cut_off: bool) -> QuorumLossText {
         let text = || "DOWN".to_owned();
-        let problem = ProblemText { title: text(), effect: text(), remedy: text(), consequences: Vec::new() };
+        let problem = ProblemText {
+            title: text(),
+            effect: text(),
+            remedy: text(),
+            consequences: Vec::new(),
+            runbook: text(),
+        };
         QuorumLossText { headline: text(), problem, unserved: Vec::new(), is_only_cut_off }
     }
 

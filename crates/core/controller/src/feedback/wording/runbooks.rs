@@ -1,0 +1,41 @@
+//! The place in the manual that explains the repair of each problem.
+
+use crate::feedback::problems::{Cause, Problem};
+
+/// Returns the runbook of an alarm or another condition, by its name.
+pub(super) fn named(name: &str) -> String {
+    // The headings are the names of Prometheus's alerts.
+    let alert = if name == "certificate-ends" { "node-certificate-expires" } else { name };
+    let anchor = format!("twinsite{}", alert.replace('-', ""));
+    format!("docs/alarms.md#{anchor}")
+}
+
+pub(super) fn of(problem: &Problem) -> String {
+    named(match &problem.cause {
+        Cause::Change { .. } => return "docs/guides/changes.md#go-back-by-hand".to_owned(),
+        Cause::Paused => "paused",
+        Cause::Missing { .. } => "redundancy-lost",
+        Cause::Provider { .. } => "provider-unable",
+        Cause::NoCertificate { .. } => "certificate-not-renewed",
+        Cause::Upstreams(_) if problem.conditions.is_empty() => "upstream-unhealthy",
+        Cause::Upstreams(_) => "site-unhealthy",
+        Cause::NodeFault { .. } => "node-unable",
+        Cause::Vacant(_) => "not-served",
+        Cause::Alarm(alarm) => alarm.as_str(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::Alarm;
+
+    #[test]
+    fn every_runbook_is_a_heading_of_the_manual() {
+        let page = include_str!("../../../../../../docs/alarms.md").to_lowercase();
+        for name in Alarm::NAMES.into_iter().chain(["paused", "upstream-unhealthy", "no-quorum"]) {
+            let runbook = super::named(name);
+            let (_, anchor) = runbook.split_once('#').unwrap();
+            assert!(page.contains(&format!("\n### {anchor}\n")), "{runbook}");
+        }
+    }
+}
