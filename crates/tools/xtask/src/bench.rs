@@ -40,11 +40,11 @@ impl BuildProfile {
     /// Builds the program and its tools. Returns their folder.
     fn build(self) -> Result<PathBuf, TaskError> {
         if self == Self::Release {
-            anstream::eprintln!("building with `release`; a first build takes about 35 min on two cores");
+            anstream::eprintln!("building with `release`; a first build takes about 25 min on two cores");
             run(&mut cargo(&["build", "--release", "--workspace", "--no-default-features"]))?;
             return Ok(target().join("release"));
         }
-        anstream::eprintln!("building with `dist`; with its training, that takes about an hour on two cores");
+        anstream::eprintln!("building with `dist`; with its training, that takes about 40 min on two cores");
         build_tool("twinsite-tools")?;
         build_tool("twinsite-bench")?;
         build_program(&[]).map(|_| target().join("dist"))
@@ -68,7 +68,7 @@ impl BuildProfile {
 #[derive(Subcommand)]
 enum Benchmark {
     /// Compare failover with keepalived in a lab: how long clients wait, and how long two hosts answer. Needs
-    /// root; each run of all systems takes about four minutes
+    /// root; each run of all systems takes about five minutes
     Failover(Failover),
     /// Compare the proxy's cost per request and message with other proxies, each alone on one processor
     Proxy {

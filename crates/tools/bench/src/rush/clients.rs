@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncWriteExt, copy, sink};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, mpsc};
@@ -22,9 +22,10 @@ pub(super) const ROOM_SIZE: usize = 10;
 /// Number of concurrent first joins.
 const AT_A_TIME: usize = 32;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// The defaults of Socket.IO.
+/// The default of Socket.IO.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
-const PING_INTERVAL: Duration = Duration::from_secs(25);
+/// A sample instance closes the WebSocket of a client that has sent nothing for 15 s.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
 /// An empty, masked ping.
 const PING: [u8; 6] = [0x89, 0x80, 0, 0, 0, 0];
 /// rustls keeps no session in a smaller store.
@@ -104,10 +105,9 @@ impl Client {
             let is_resumed = stream.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed);
             let join = Join { at: Instant::now(), failures: std::mem::take(&mut failures), is_resumed };
             joins.send((self.number, join)).ok();
-            while match timeout(PING_INTERVAL, stream.read(&mut [0; 1_024])).await {
-                Ok(read) => read.is_ok_and(|count| count > 0),
-                Err(_) => stream.write_all(&PING).await.is_ok(),
-            } {}
+            while timeout(PING_INTERVAL, copy(&mut stream, &mut sink())).await.is_err()
+                && stream.write_all(&PING).await.is_ok()
+            {}
         }
     }
 
