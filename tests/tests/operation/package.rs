@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
-use twinsite_model::{ClusterName, NodeId};
+use twinsite_model::{ClusterName, NodeId, Role};
 use twinsite_pki::CertificateAuthority;
 use twinsite_tests::{DebianContainer, program, run_command, run_command_within, skip};
 
@@ -101,6 +101,7 @@ fn write_configuration(folder: &Path) {
     let cluster = ClusterName::new("meet").unwrap();
     let authority = CertificateAuthority::new(&cluster).unwrap();
     let node = authority.node(NodeId(1), &["10.1.0.1".parse().unwrap()]).unwrap();
+    let admin = authority.person(Role::Admin, &"eva".parse().unwrap()).unwrap();
     fs::create_dir(folder.join("credentials")).unwrap();
     for (file, text) in [
         ("cluster.toml", CLUSTER),
@@ -108,6 +109,9 @@ fn write_configuration(folder: &Path) {
         ("credentials/ca.pem", authority.pem()),
         ("credentials/node.pem", &node.certificate),
         ("credentials/node.key", &node.key),
+        ("admin.toml", &CLIENT.replace("credentials/node", "credentials/admin")),
+        ("credentials/admin.pem", &admin.certificate),
+        ("credentials/admin.key", &admin.key),
         ("credentials/redis.password", "not used here"),
     ] {
         fs::write(folder.join(file), text).unwrap();
@@ -239,6 +243,10 @@ fn serves_as_the_local_redis(machine: &DebianContainer) {
     ] {
         machine.must(&format!("printf '\\n[redis]\\n{lines}\\n' >> /etc/twinsite/{file}"));
     }
+    machine.run(&format!("systemctl restart {REDIS_ENDPOINT}"));
+    machine.wait(&format!("journalctl --unit {REDIS_ENDPOINT} | grep 'section with `twinsite apply`'"));
+    machine.must("twinsite apply /etc/twinsite/cluster.toml --client /etc/twinsite/admin.toml");
+    machine.wait(&format!("systemctl restart {REDIS_ENDPOINT}"));
     let ping = "import socket; s = socket.socket(socket.AF_UNIX); s.connect(\"/run/twinsite-redis/redis.sock\"); \
                 s.send(b\"PING\\r\\n\"); print(s.recv(9))";
     for _ in 0..2 {
@@ -247,6 +255,7 @@ fn serves_as_the_local_redis(machine: &DebianContainer) {
         assert!(output.contains("+PONG"), "{output}");
     }
     machine.must(&format!("systemctl stop {REDIS_ENDPOINT} && test -d /run/twinsite-redis"));
+    machine.must("twinsite spec rollback --client /etc/twinsite/admin.toml");
     machine.must("cp --archive /var/tmp/before/*.toml /etc/twinsite && rm --recursive /var/tmp/before");
 }
 

@@ -70,8 +70,8 @@ fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, 
     let (file, socket) = (loaded.node.cluster_file.clone(), redis_protocol::socket(&loaded.node.data));
     let invalid = |problem: String| NodeError::Usage(format!("{}: {problem}", file.display()));
     let settings = EndpointSettings::read(&loaded.node.data).or_else(|| EndpointSettings::of(&loaded.spec));
-    let settings =
-        settings.ok_or_else(|| invalid("no Redis is configured; add a [redis] section".to_owned()))?;
+    let missing = "the specification has no Redis; add a [redis] section with `twinsite apply`";
+    let settings = settings.ok_or_else(|| NodeError::Usage(missing.to_owned()))?;
     let peers = connect_peers(&loaded, stop);
     if let (Err(error), PrimarySource::Cluster) = (&peers, &settings.source) {
         tracing::warn!(%error, "no certificate: commands will wait while the node of this host restarts");
