@@ -18,7 +18,7 @@ use twinsite_controller::{
     LeaseClient, LeaseClientAction, LeaseClientInput, LeaseStopReason, Release, ReleaseSource, Renewal,
     RenewalAnswer, RenewalRefusal,
 };
-use twinsite_model::{BootTime, FloatingIpName, Incarnation, NodeId, Timing, Token};
+use twinsite_model::{BootTime, ClusterSpec, FloatingIpName, Incarnation, NodeId, Timing, Token};
 
 #[cfg(test)]
 mod tests;
@@ -129,8 +129,13 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                 }
                 Some(input) = inputs.recv() => input,
                 Ok(()) = self.assigned_driver.changed(), if !changing => {
-                    changing = true;
-                    LeaseClientInput::Release
+                    if self.ip_driver.is_some() {
+                        changing = true;
+                        LeaseClientInput::Release
+                    } else {
+                        self.switch_driver();
+                        LeaseClientInput::State { owner: watch.owner.borrow_and_update().clone() }
+                    }
                 }
                 token = cannot_hold(&mut self.failed) => {
                     if holder.token() != Some(token) {
@@ -138,7 +143,12 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
                     }
                     LeaseClientInput::Release
                 }
-                Ok(()) = watch.owner.changed() => LeaseClientInput::State { owner: watch.owner.borrow_and_update().clone() },
+                Ok(()) = watch.owner.changed() => {
+                    if self.awaits_driver() {
+                        continue;
+                    }
+                    LeaseClientInput::State { owner: watch.owner.borrow_and_update().clone() }
+                }
                 Ok(()) = watch.leader.changed() => {
                     if watch.leader.borrow_and_update().is_none() {
                         continue;
@@ -170,6 +180,15 @@ impl<M: NodeRuntime, P: PeerRpc> LeaseTask<M, P> {
     fn switch_driver(&mut self) {
         self.ip_driver.clone_from(&self.assigned_driver.borrow_and_update());
         self.failed = self.ip_driver.as_ref().map(|ip_driver| ip_driver.failed());
+    }
+
+    /// Whether this node may own the address again, and has no driver yet. A token can arrive before the driver.
+    /// It is then neither renewed nor given up.
+    fn awaits_driver(&self) -> bool {
+        let LeaseIdentity { ip, node, .. } = &self.identity;
+        let may_own =
+            |spec: &ClusterSpec| spec.floating_ip(ip).is_some_and(|ip| spec.is_candidate(ip, *node));
+        self.ip_driver.is_none() && self.raft.state().spec.as_deref().is_some_and(may_own)
     }
 
     /// Whether the cluster has reassigned the address, or has had enough time to. Until then the lease client

@@ -171,3 +171,16 @@ async fn a_token_that_cannot_be_held_is_released() {
     ip_driver.failed.send_replace(Some(token));
     until("ordered to stop", || ip_driver.stopped() == [(token, LeaseStopReason::Planned)]).await;
 }
+
+/// An address that was removed and added again gets its token and its new driver in any order.
+#[tokio::test(start_paused = true)]
+async fn a_token_that_arrives_before_its_driver_is_held() {
+    let (old, new) = (RecordingDriver::new(true), RecordingDriver::new(true));
+    let alone = LeaseFixture::start(&old).await;
+    alone.assigned_driver.send_replace(None);
+    let token = alone.assign().await;
+    sleep(Duration::from_millis(20)).await;
+    alone.assigned_driver.send_replace(Some(Arc::clone(&new) as Arc<dyn FloatingIpDriver>));
+    until("held", || new.holds(token)).await;
+    assert!(!old.holds(token));
+}
