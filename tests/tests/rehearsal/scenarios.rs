@@ -35,6 +35,7 @@ scenarios! {
     node_paused
     one_way_cut
     provider_foreign_move
+    provider_hetzner_switchover
     redis_flushed
     sessions_site_loss
     site_loss_with_leader

@@ -63,7 +63,7 @@ pub(super) struct Run<'a> {
     /// Whether Redis was made a replica.
     pub(super) redis_refuses: bool,
     pub(super) load: LoadGenerator,
-    pub(super) sampler: Sampler,
+    pub(super) sampler: Option<Sampler>,
     pub(super) prober: Option<Prober>,
     pub(super) journal: Journal,
     pub(super) store: Option<StoreFollower>,
@@ -104,10 +104,13 @@ impl<'a> Run<'a> {
         let recorder = Arc::clone(load.recorder());
         let prober = backend.prober()?;
         let kernels = backend.kernels()?;
-        let sampler = if kernels.is_empty() {
-            Sampler::of_processes(layout.floating, backend.pids(), Arc::clone(&recorder))?
-        } else {
-            Sampler::of_hosts(kernels, Arc::clone(&recorder))?
+        let sampler = match layout.ground {
+            NetworkMode::Loopback => {
+                Some(Sampler::of_processes(layout.floating, backend.pids(), Arc::clone(&recorder))?)
+            }
+            // Every candidate has a routed address, so its kernel does not show the owner.
+            NetworkMode::Lab if kernels.is_empty() => None,
+            NetworkMode::Lab => Some(Sampler::of_hosts(kernels, Arc::clone(&recorder))?),
         };
         let mut run = Self {
             scenario,
