@@ -37,14 +37,14 @@ use twinsite_lab::layout::{Layout, NodeLayout};
 use twinsite_lab::process::{Cluster, ClusterOptions, Launcher};
 use twinsite_model::{NodeName, Profile};
 
-/// Path of the program, built in the same profile as this test.
+/// Path of the program: `TWINSITE_PROGRAM`, or else the one built in the same profile as this test.
 ///
 /// # Panics
 /// If it was not built.
 pub fn program() -> PathBuf {
     let test = std::env::current_exe().unwrap_or_default();
     let folder = test.parent().and_then(Path::parent).unwrap_or(Path::new("."));
-    let program = folder.join("twinsite");
+    let program = std::env::var_os("TWINSITE_PROGRAM").map_or_else(|| folder.join("twinsite"), PathBuf::from);
     assert!(
         program.exists(),
         "{}: build it first: cargo build --profile quick --workspace",

@@ -1,6 +1,7 @@
 //! Connections outlast planned moves and reloads, and a failure of the relay costs one reconnect.
 #![allow(clippy::print_stdout, reason = "the manual has these figures")]
 
+mod cost;
 mod faults;
 mod fixture;
 mod reloads;
@@ -8,16 +9,13 @@ mod traffic;
 mod visitors;
 
 use fixture::{Fixture, SOON};
-use rustix::process::{Resource, getrlimit};
 use serde_json::Value;
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use traffic::Kind;
-use twinsite_lab::layout::{HTTP_PORT, PEER_PORT};
+use twinsite_lab::layout::HTTP_PORT;
 use twinsite_model::spec::{HumanDuration, from_toml};
-use twinsite_tests::{
-    in_namespace, is_strict, lab_is_possible, owner, pause_limit, require, time_limit, wait_until,
-};
+use twinsite_tests::{is_strict, lab_is_possible, owner, pause_limit, require, wait_until};
 use visitors::{Delay, visit_during};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -168,69 +166,4 @@ fn connections_outlast_a_provider_that_is_slower_than_its_timeout() {
     spec.floating_ips[0].sites.remove(0);
     fixture.lab.apply(&spec);
     wait_until("the removal of the address", SOON, || !has_address());
-}
-
-/// Prints the processor time, which includes the proxy. The limit on open files may allow fewer WebSockets.
-#[test]
-fn rare_ten_thousand_websockets_outlast_a_move() {
-    let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
-    let sockets = (files.saturating_sub(2_000) / 2).min(9_900) as usize;
-    let Some(fixture) = start(false, false, sockets) else { return };
-    let measure = |when| {
-        let time = || ["gra-1", "sbg-1"].map(|node| processor_time(&fixture, node));
-        let (before, began) = (time(), Instant::now());
-        std::thread::sleep(10 * SECOND);
-        let (after, took) = (time(), began.elapsed());
-        let cores = [0, 1].map(|node| after[node].saturating_sub(before[node]).div_duration_f64(took));
-        println!("{sockets} {when}: cores of gra-1 and sbg-1 {cores:.2?}");
-    };
-    measure("direct");
-    fixture.switch_to("sbg-1");
-    measure("relayed");
-    let mut closed = fixture.wait_for_data(SOON);
-    closed.retain(|(_, record)| record.closes > 0);
-    assert!(closed.is_empty(), "{} were closed, first {:?}", closed.len(), closed.first());
-}
-
-#[test]
-fn rare_a_relayed_message_takes_one_more_round_trip_between_the_sites() {
-    let Some(fixture) = start(false, false, 200) else { return };
-    let round_trips = || {
-        let records = fixture.wait_for_data(SOON).into_iter().filter(|(kind, _)| *kind == Kind::Talking);
-        records.map(|(_, record)| record.last_pause).collect::<Vec<_>>()
-    };
-    let direct = round_trips();
-    fixture.switch_to("sbg-1");
-    fixture.wait_for_data(SOON);
-    let mut added: Vec<_> =
-        round_trips().iter().zip(direct).map(|(relayed, direct)| relayed.saturating_sub(direct)).collect();
-    added.sort_unstable();
-    let peer = SocketAddr::new(fixture.private_address("gra-1"), PEER_PORT);
-    let connect = move || {
-        Some(Instant::now()).filter(|_| TcpStream::connect(peer).is_ok()).map(|began| began.elapsed())
-    };
-    let mut link: Vec<_> =
-        in_namespace(&fixture.lab.namespace("sbg-1"), move || (0..21).filter_map(|_| connect()).collect());
-    link.sort_unstable();
-    let link = link[10];
-    println!("the relay adds {:.1?} in the median; the link takes {link:.1?}", added[100]);
-    assert!(added[100] < time_limit(link + Duration::from_millis(1)));
-}
-
-/// Returns the processor time of all processes on a host.
-fn processor_time(fixture: &Fixture, host: &str) -> Duration {
-    let pids = fixture.lab.run_on(host, &format!("ip netns pids {}", fixture.lab.namespace(host)));
-    let ticks = pids.lines().filter_map(|pid| {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        Some(
-            stat.rsplit(')')
-                .next()?
-                .split(' ')
-                .skip(12)
-                .take(2)
-                .map(|ticks| ticks.parse::<u64>().unwrap())
-                .sum::<u64>(),
-        )
-    });
-    Duration::from_millis(10 * ticks.sum::<u64>())
 }

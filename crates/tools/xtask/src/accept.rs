@@ -8,10 +8,10 @@ use crate::error::{TaskError, describe};
 use crate::folders::{root, target};
 use crate::prerequisites;
 use crate::results::{self, reports};
-use crate::run::{about, build, output, run, run_within, settle_disk, time_limit};
+use crate::run::{about, build, cargo, output, run, run_within, settle_disk, time_limit};
 use crate::test::take_skipped;
 use clap::{Args, ValueEnum};
-use parts::{Counts, Job, JobKind, Part};
+use parts::{Counts, Job, JobKind, NEEDS_OPTIMISED_PROGRAM, Part};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs;
@@ -28,6 +28,9 @@ pub struct AcceptArguments {
     /// Use the long counts, with which a part can take hours
     #[arg(long)]
     long: bool,
+    /// Use this optimised program for the tests of speed, instead of building one with the profile `release`
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
     /// Start over, ignoring the results of an earlier run of this revision
     #[arg(long)]
     again: bool,
@@ -106,6 +109,10 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
         // The deadline of an item does not include a build.
         run(build().arg("--all-targets"))?;
     }
+    let jobs = planned.iter_mut().flat_map(|(_, _, jobs)| jobs);
+    for job in jobs.filter(|job| job.item == NEEDS_OPTIMISED_PROGRAM) {
+        job.command.env("TWINSITE_PROGRAM", optimised_program(arguments)?);
+    }
     settle_disk()?;
     let _awake = CpuIdleInhibitor::keep();
     let mut failed = 0;
@@ -113,6 +120,15 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
         failed += run_part(&part, &revision, report, jobs)?;
     }
     if failed == 0 { Ok(()) } else { Err(TaskError::Failed(format!("{failed} items failed"))) }
+}
+
+fn optimised_program(arguments: &AcceptArguments) -> Result<PathBuf, TaskError> {
+    if let Some(path) = &arguments.program {
+        return fs::canonicalize(path).map_err(|source| TaskError::File { path: path.clone(), source });
+    }
+    anstream::println!("building with `release`; a first build takes about 25 min on two cores");
+    run(&mut cargo(&["build", "--release", "--package", "twinsite"]))?;
+    Ok(target().join("release/twinsite"))
 }
 
 fn run_part(part: &str, revision: &str, mut report: Report, jobs: Vec<Job>) -> Result<usize, TaskError> {
@@ -246,7 +262,6 @@ pub fn machine() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::drills::RUN_TIME;
 
     #[test]
     fn only_a_disturbed_drill_is_repeated_and_only_once() {
@@ -254,7 +269,7 @@ mod tests {
             let log = tempfile::NamedTempFile::new().unwrap();
             let mut drill = Command::new("sh");
             drill.args(["-c", &format!("echo >> \"$0\"; exit {code}")]).arg(log.path());
-            let (status, _) = run_drill(&mut drill, RUN_TIME, &mut 0).unwrap();
+            let (status, _) = run_drill(&mut drill, Duration::from_mins(1), &mut 0).unwrap();
             assert_eq!((status.code(), fs::read(log.path()).unwrap().len()), (Some(code), runs));
         }
     }

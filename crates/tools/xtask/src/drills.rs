@@ -7,9 +7,6 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-/// Usual duration of one run of a drill, with its return to a healthy cluster.
-pub const RUN_TIME: Duration = Duration::from_secs(15);
-
 /// A shipped scenario.
 pub struct Drill {
     /// The name of the scenario and of its file.
@@ -18,6 +15,8 @@ pub struct Drill {
     pub needs_lab: bool,
     /// Whether it harms Redis, and therefore needs its own server.
     pub needs_redis: bool,
+    /// Whether clients must not notice its fault.
+    pub is_unnoticed: bool,
 }
 
 /// The fields of a scenario that this module reads.
@@ -28,6 +27,13 @@ struct Scenario {
     guards: Guards,
     #[serde(default)]
     topology: Topology,
+    #[serde(default)]
+    limits: Limits,
+}
+
+#[derive(Default, Deserialize)]
+struct Limits {
+    broken_attempts: Option<u32>,
 }
 
 #[derive(Default, Deserialize)]
@@ -64,12 +70,18 @@ pub fn all() -> Result<Vec<Drill>, TaskError> {
         needs_lab: scenario.guards.network.as_deref() == Some("lab"),
         needs_redis: scenario.guards.store.as_deref() == Some("own-redis"),
         own_timings: scenario.topology.profile.is_some(),
+        is_unnoticed: scenario.limits.broken_attempts == Some(0),
         name: scenario.name,
     };
     Ok(read()?.into_iter().map(drill).collect())
 }
 
 impl Drill {
+    /// Usual duration of one run, with its return to a healthy cluster.
+    pub const fn run_time(&self) -> Duration {
+        Duration::from_secs(if self.needs_lab { 24 } else { 10 })
+    }
+
     /// Builds `twinsite drill run NAME`, which uses a lab if it can. Its reports go to the target folder.
     pub fn as_operator(&self, runs: u32) -> Command {
         let mut command = self.command(["drill", "run"], runs);

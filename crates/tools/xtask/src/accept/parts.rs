@@ -1,6 +1,6 @@
 //! The parts of tier 3, and the commands that each runs.
 
-use crate::drills::{self, Drill, RUN_TIME};
+use crate::drills::{self, Drill};
 use crate::error::TaskError;
 use crate::folders::target;
 use crate::prerequisites::lab;
@@ -96,9 +96,10 @@ const fn once(part: Part, modules: &'static [&'static str], minutes: u64) -> Tes
 
 const ROUNDS: &str = "TWINSITE_ROUNDS";
 
-const TEST_GROUPS: [TestGroup; 20] = [
-    once(Part::Address, &["address"], 4),
-    once(Part::Address, &["address::kept"], 12),
+const TEST_GROUPS: [TestGroup; 21] = [
+    once(Part::Address, &["address"], 3),
+    once(Part::Address, &["address::kept"], 11),
+    once(Part::Address, &[NEEDS_OPTIMISED_PROGRAM], 2),
     TestGroup {
         part: Part::Cluster,
         modules: &["cluster"],
@@ -131,13 +132,16 @@ const TEST_GROUPS: [TestGroup; 20] = [
         minutes: (5, 15),
         counts: &[(ROUNDS, 2, 20), ("TWINSITE_OVERLOAD_SECONDS", 20, 60)],
     },
-    TestGroup { part: Part::Traffic, modules: &["redis"], minutes: (5, 30), counts: &[(ROUNDS, 2, 50)] },
+    TestGroup { part: Part::Traffic, modules: &["redis"], minutes: (4, 30), counts: &[(ROUNDS, 2, 50)] },
     once(Part::Rehearsal, &["rehearsal"], 3),
     once(Part::Rehearsal, &["rehearsal::drills", "rehearsal::live_drills"], 5),
-    once(Part::Packages, &["operation::package"], 5),
-    once(Part::Packages, &["operation::playbooks"], 3),
-    once(Part::Packages, &["operation::lifecycle"], 7),
+    once(Part::Packages, &["operation::package"], 3),
+    once(Part::Packages, &["operation::playbooks"], 2),
+    once(Part::Packages, &["operation::lifecycle"], 5),
 ];
+
+/// These tests measure the program's speed, so they get the build that users get.
+pub const NEEDS_OPTIMISED_PROGRAM: &str = "address::kept::cost";
 
 /// These tests only run shipped scenarios, as the parts with drills do.
 const REPEATED_BY_DRILLS: &str = "rehearsal::scenarios";
@@ -279,10 +283,15 @@ fn possible_drills(part: Part) -> Result<Vec<Drill>, TaskError> {
 
 /// Runs each drill of a part as an operator would. A core drill also runs in the demo, without Redis if it can.
 fn drill_jobs(part: Part, drills: Vec<Drill>, counts: Counts) -> Vec<Job> {
-    let job = |item, command, runs| Job { item, command, kind: JobKind::Drill, expected: RUN_TIME * runs };
     let mut jobs = Vec::new();
     for drill in drills.into_iter().filter(|drill| part_of(drill) == part) {
-        let runs = runs_of(&drill.name, counts);
+        let job = |item, command, runs| Job {
+            item,
+            command,
+            kind: JobKind::Drill,
+            expected: drill.run_time() * runs,
+        };
+        let runs = runs_of(&drill, counts);
         jobs.push(job(drill.name.clone(), drill.as_operator(runs), runs));
         if part == Part::CoreDrills {
             let runs = counts.pick(1, runs);
@@ -305,7 +314,8 @@ fn part_of(drill: &Drill) -> Part {
 }
 
 /// Number of consecutive runs of a drill.
-fn runs_of(name: &str, counts: Counts) -> u32 {
+fn runs_of(drill: &Drill, counts: Counts) -> u32 {
+    let name = drill.name.as_str();
     if CORE.contains(&name) {
         counts.pick(3, 20)
     } else if AVAILABILITY.contains(&name) {
@@ -315,6 +325,9 @@ fn runs_of(name: &str, counts: Counts) -> u32 {
     } else if name.starts_with("provider-hetzner") {
         // Hetzner allows 50 moves an hour, and a run moves the address twice.
         counts.pick(1, 10)
+    } else if drill.is_unnoticed {
+        // Its limits are a fraction of a second, and apply to the median.
+        counts.pick(3, 5)
     } else {
         counts.pick(1, 5)
     }
