@@ -11,7 +11,7 @@ mod visitors;
 use fixture::{Fixture, SOON};
 use serde_json::Value;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use traffic::Kind;
 use twinsite_lab::layout::HTTP_PORT;
 use twinsite_model::spec::{HumanDuration, from_toml};

@@ -124,7 +124,7 @@ const TEST_GROUPS: [TestGroup; 21] = [
     once(Part::Meetings, &["founding::calls"], 8),
     once(Part::Meetings, &["founding::calls::entrances"], 5),
     TestGroup { part: Part::Meetings, modules: &["meetings"], minutes: (3, 45), counts: &[(ROUNDS, 1, 20)] },
-    once(Part::Operation, &["operation"], 4),
+    once(Part::Operation, &["operation"], 3),
     once(Part::Operation, &["programs", "caddyfile"], 4),
     TestGroup {
         part: Part::Traffic,
@@ -369,8 +369,8 @@ mod tests {
     #[test]
     fn a_group_leaves_a_submodule_to_the_group_that_names_it() {
         assert_eq!(
-            once(Part::Address, &["address"], 1).filter(),
-            "binary(e2e) & (test(/^address::/)) - test(/^address::kept::/)"
+            once(Part::Address, &["address::kept"], 1).filter(),
+            "binary(e2e) & (test(/^address::kept::/)) - test(/^address::kept::cost::/)"
         );
     }
 
