@@ -1,4 +1,4 @@
-//! The relay's cost in processor time and delay. These limits hold only for an optimised program.
+//! The relay's cost in processor time and delay. These limits are meant for an optimised program.
 
 use super::fixture::{Fixture, SOON};
 use super::traffic::Kind;

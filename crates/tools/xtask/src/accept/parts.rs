@@ -12,7 +12,7 @@ use clap::ValueEnum;
 use std::process::Command;
 use std::time::Duration;
 
-/// A part of tier 3. With the short counts, each takes at most 20 minutes on two cores.
+/// A part of tier 3. With the short counts, each is sized for 20 minutes on two cores.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Part {
     /// The tests of the crates, with frozen holders of an address and flipped bytes on disk
