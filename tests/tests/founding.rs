@@ -18,6 +18,7 @@ use hosts::{DESK, HOSTS, Hosts};
 use serde_json::Value;
 use std::fs;
 use std::time::Duration;
+use twinsite_model::spec::{ProviderKind, from_toml};
 use twinsite_tests::{retry, wait_until};
 
 const GUIDE: &str = include_str!("../../HA_SETUP.md");
@@ -41,6 +42,33 @@ impl Hosts {
             let is_owned = output.status.success() && status["floating_ips"][0]["owner"]["node"].is_string();
             is_owned.then_some(status).ok_or(format!("{output:?}"))
         })
+    }
+
+    /// The command for OVH gives a routed address and a second entrance, and the trial of HTTPS uses the staging server.
+    fn check_the_files_for_ovh(&self, command: &str) {
+        let command = format!("mkdir ovh && cd ovh && {} --acme-directory staging", command.trim());
+        self.run(DESK, &command);
+        let text = self.run(DESK, "cat ovh/meet/cluster.toml && rm -r ovh");
+        let spec = from_toml(&text).unwrap();
+        let addresses: Vec<_> = spec.floating_ips.iter().map(|ip| ip.address.to_string()).collect();
+        assert_eq!(addresses, ["198.51.100.7", "2001:db8:2::1"]);
+        let first: Vec<_> = spec.first_entrances().map(|ip| ip.provider).collect();
+        assert_eq!(first, [ProviderKind::Ovh]);
+        assert!(text.contains("https://acme-staging-"), "{text}");
+    }
+
+    /// `status` on a host warns of `bootstrap = true` until the line is removed, without a restart.
+    fn remove_bootstrap(&self) {
+        let warns = || {
+            let status = self.run(HOSTS[0], "twinsite status || true");
+            assert!(status.contains("203.0.113.10"), "{status}");
+            status.lines().any(|line| line.starts_with("  HOST") && line.contains("`bootstrap = true`"))
+        };
+        wait_until("the warning", SOON, warns);
+        for host in HOSTS {
+            self.run(host, "sed -i '/^bootstrap = true/d' /etc/twinsite/node.toml");
+        }
+        wait_until("no warning", SOON, || !warns());
     }
 
     /// Runs `check --network` on a healthy network, then on one that silently drops large packets.
@@ -142,8 +170,9 @@ fn the_guide_leads_from_nothing_to_a_cluster() {
         return;
     }
     let hosts = Hosts::new();
-    let [_install, found, _found_at_ovh, bring, start, ask] =
+    let [_install, found, found_at_ovh, bring, start, ask] =
         commands("## From servers to a cluster").try_into().unwrap();
+    hosts.check_the_files_for_ovh(&found_at_ovh);
     hosts.run(DESK, &found);
     hosts.run(DESK, &bring);
     let modes = hosts.run(HOSTS[0], "cd /etc/twinsite && stat --format=%a . node.toml credentials/node.key");
@@ -155,6 +184,7 @@ fn the_guide_leads_from_nothing_to_a_cluster() {
     hosts.try_the_network("10.2.0.1");
 
     hosts.check_the_running_cluster(&status);
+    hosts.remove_bootstrap();
 
     // An invited host creates its own key, here on a machine that already has one.
     let invite = format!("twinsite invite sbg-2 --folder meet --listen {DESK} --for 30s");

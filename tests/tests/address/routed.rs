@@ -130,6 +130,8 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
     let other = spec.nodes.iter().find(|node| node.kind.may_own() && *node.name.as_str() != first).unwrap();
     let other = other.name.to_string();
 
+    lab.ask(&["switchover", "--to", &other]).assert_one_line(&["routed", "`--ip`"]);
+
     // A planned move: the old owner serves until the provider has changed its routes.
     let client = Client::start(&lab);
     lab.ask(&["switchover", "--ip", "routed", "--to", &other]).assert_success();
@@ -156,8 +158,13 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
     wait_for_address(&lab, "it is well again", is_routed_to_its_owner);
 
     // The owner's host dies: the other node becomes the owner, and the provider follows.
+    let slow_provider = provider.hold();
     lab.done("kill", &[&format!("{other}/guardian")]);
     lab.done("kill", &[&other]);
+    wait_for_address(&lab, "the move waits for the provider", |ip| ip["pending"].is_string());
+    let status = lab.ask(&["status"]).out;
+    assert!(status.contains("\n  PENDING "), "{status}");
+    drop(slow_provider);
     wait_for_address(&lab, "the other one has it", |ip| owner(ip) == first && is_routed_to_its_owner(ip));
     assert_eq!(in_namespace(&ask, responding_node), Some(first));
 }

@@ -48,8 +48,15 @@ fn a_firewall_is_loaded_and_loaded_again() {
         assert_eq!(nft(&["list", "ruleset"], ""), once, "{name}");
         rules.push(once);
     }
+    nft(&["-f", "-"], &rendered("firewall", "gra-1"));
+    let mut quoted = include_str!("../../../HA_SETUP.md").split('`');
+    nft(&["-f", "-"], &format!("{}\n", quoted.find(|it| it.starts_with("add element")).unwrap()));
+    let monitors = nft(&["list", "set", "inet", "twinsite_host", "monitors4"], "");
     netns("delete");
     assert!(rules[0].contains("tcp dport 7100") && rules[0].contains("tcp dport 7102"), "{}", rules[0]);
+    let open_to_monitors: Vec<_> = rules[0].lines().filter(|rule| rule.contains("!= @monitors4")).collect();
+    assert!(matches!(open_to_monitors[..], [rule] if rule.contains("dport 7102")), "{}", rules[0]);
+    assert!(monitors.contains("10.0.0.5"), "{monitors}");
     assert!(rules[1].contains("tcp dport 3443 ip saddr != @nodes4 drop"), "{}", rules[1]);
 }
 

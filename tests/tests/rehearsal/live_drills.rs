@@ -128,6 +128,9 @@ async fn a_drill_is_planned_run_and_remembered_by_every_node() {
     assert!(report.out.contains("there-and-back") && report.out.contains("http_gap"), "{}", report.out);
     lab.ask(&["drill", "report", "1", "--live"]).assert_one_line(&["drill 1 is not remembered"]);
     lab.ask(&["drill", "abort", "--live"]).assert_one_line(&["no drill runs"]);
+
+    // The setup guide names this built-in drill.
+    assert!(run(&lab, &["switchover-and-back", "--plan"]).assert_success().out.contains("outage"));
     lab.cluster.stop().await;
 }
 
