@@ -184,7 +184,29 @@ fn invalid_announcements(view: &View<'_>) -> usize {
 }
 
 /// A specification applied within this time before a failure is its likely cause.
-pub(super) const SUSPECT: Duration = Duration::from_mins(10);
+const SUSPECT: Duration = Duration::from_mins(10);
+/// Time in which the verdicts of the probes reach the leader and are agreed.
+const VERDICT_DELAY_MAX: Duration = Duration::from_secs(30);
+
+/// Returns the time after a change in which the probes find an upstream that it has broken.
+pub(super) fn probing_time(view: &View<'_>) -> Duration {
+    let health = &view.spec.health;
+    health
+        .interval
+        .0
+        .saturating_add(health.timeout.0)
+        .saturating_mul(health.fall)
+        .saturating_add(VERDICT_DELAY_MAX)
+}
+
+/// Returns the time in which a failure is blamed on the change that has this many later ones.
+/// It is short for a rollback, because undoing that would restore a specification that was rejected.
+pub(super) fn suspect_time(view: &View<'_>, later_changes: usize) -> Duration {
+    let earlier = view.state.earlier_specs.iter().rev().map(|earlier| &earlier.spec);
+    let mut specs = view.state.wanted_spec().into_iter().chain(earlier).skip(later_changes);
+    let is_rollback = specs.next().is_some_and(|new| specs.any(|former| former == new));
+    if is_rollback { probing_time(view).min(SUSPECT) } else { SUSPECT }
+}
 
 /// Returns the obstacle to assigning an unserved address to a node.
 fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {
@@ -205,7 +227,7 @@ fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {
         Obstacle::NoCandidate
     } else {
         let replaced = view.state.earlier_specs.back().map(|earlier| earlier.until);
-        let is_suspect = replaced.is_some_and(|replaced| failed.last.since(replaced) < SUSPECT);
+        let is_suspect = replaced.is_some_and(|replaced| failed.last.since(replaced) < suspect_time(view, 0));
         Obstacle::OwnersFailed { applied: is_suspect.then_some(view.state.spec_revision) }
     })
 }

@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, GRA_1, GRA_2};
 use std::time::Duration;
-use twinsite_controller::{OperatorAction, Repair};
+use twinsite_controller::{Cause, OperatorAction, Repair};
 use twinsite_model::{BootTime, ClusterSpec, Command, Profile, TrialOutcome};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -116,4 +116,41 @@ fn a_harmless_change_neither_hides_a_bad_one_nor_takes_its_blame() {
             "{text:?}"
         );
     }
+}
+
+#[test]
+fn a_repair_is_not_blamed_for_a_later_failure() {
+    for (repaired_port, pause, is_blamed) in [(None, 100, false), (Some("3445"), 100, false), (None, 0, true)]
+    {
+        let (mut cluster, former) = on_trial(|spec| with_port(spec, "3444"));
+        let repaired = repaired_port.map_or_else(|| former.clone(), |port| with_port(former.clone(), port));
+        cluster.run(3 * SECOND);
+        cluster.request(OperatorAction::Propose(Command::ApplySpec { spec: repaired.into() })).unwrap();
+        cluster.run(pause * SECOND);
+        fail_all_upstreams(&mut cluster);
+        cluster.run(20 * SECOND);
+        assert_eq!(is_change_blamed(&cluster), is_blamed, "{repaired_port:?}, {pause} s");
+    }
+}
+
+#[test]
+fn only_a_change_that_is_no_rollback_is_blamed_for_a_late_fault_of_the_nodes() {
+    for is_rolled_back in [false, true] {
+        let (mut cluster, former) = on_trial(|mut spec| {
+            spec.proxy.connections_max /= 2;
+            spec
+        });
+        if is_rolled_back {
+            cluster.request(OperatorAction::Propose(Command::ApplySpec { spec: former.into() })).unwrap();
+        }
+        cluster.run(100 * SECOND);
+        cluster.expired.extend(spec(&cluster).nodes.iter().map(|node| node.id));
+        cluster.run(20 * SECOND);
+        assert_eq!(is_change_blamed(&cluster), !is_rolled_back);
+    }
+}
+
+fn is_change_blamed(cluster: &Cluster) -> bool {
+    let summary = cluster.core.leader.summary(BootTime(cluster.now), cluster.wall(), &cluster.core.state);
+    matches!(summary.unwrap().problems[0].cause, Cause::Change { .. })
 }

@@ -4,7 +4,7 @@ use super::Cause;
 use super::symptoms::Symptom;
 use crate::evidence::grade::Evidence;
 use crate::evidence::view::View;
-use crate::feedback::alarms::{self, SUSPECT};
+use crate::feedback::alarms;
 use crate::feedback::notice::{Alarm, Drift, Obstacle};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,9 +40,13 @@ fn culprit(view: &View<'_>, (cause, symptoms): &Group) -> Option<usize> {
     view.state.earlier_specs.iter().rev().enumerate().find_map(|(later_changes, former)| {
         let new = std::mem::replace(&mut new, &former.spec);
         let trial = view.state.running_trial().filter(|_| later_changes == 0);
+        let suspect_time = || match cause {
+            Cause::Upstreams(_) => alarms::suspect_time(view, later_changes).min(alarms::probing_time(view)),
+            _ => alarms::suspect_time(view, later_changes),
+        };
         let has_followed = start.map_or(trial.is_some(), |start| {
             start.plus(EVIDENCE_AGE_MAX) >= former.until
-                && (trial.is_some() || start.since(former.until) < SUSPECT)
+                && (trial.is_some() || start.since(former.until) < suspect_time())
         });
         // An older failure may hide that of the change, so no trial passes beside it.
         let is_suspect = has_followed || trial.is_some_and(|trial| view.wall() >= trial.until);

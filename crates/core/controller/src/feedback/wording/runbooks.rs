@@ -19,6 +19,7 @@ pub(super) fn of(problem: &Problem) -> String {
         Cause::NoCertificate { .. } => "certificate-not-renewed",
         Cause::Upstreams(_) if problem.conditions.is_empty() => "upstream-unhealthy",
         Cause::Upstreams(_) => "site-unhealthy",
+        Cause::NodeFault { why, .. } if why.contains("has ended: renew it") => "certificate-expires",
         Cause::NodeFault { .. } => "node-unable",
         Cause::Vacant(_) => "not-served",
         Cause::Alarm(alarm) => alarm.as_str(),
@@ -32,7 +33,12 @@ mod tests {
     #[test]
     fn every_runbook_is_a_heading_of_the_manual() {
         let page = include_str!("../../../../../../docs/alarms.md").to_lowercase();
-        for name in Alarm::NAMES.into_iter().chain(["paused", "upstream-unhealthy", "no-quorum"]) {
+        for name in Alarm::NAMES.into_iter().chain([
+            "paused",
+            "upstream-unhealthy",
+            "no-quorum",
+            "certificate-expires",
+        ]) {
             let runbook = super::named(name);
             let (_, anchor) = runbook.split_once('#').unwrap();
             assert!(page.contains(&format!("\n### {anchor}\n")), "{runbook}");

@@ -172,6 +172,9 @@ fn to_text(list: &v1::ListServerCertificatesResponse) -> String {
             &one_line(if it.source.is_empty() { "-" } else { &it.source }),
             &it.status,
         ]);
+        if it.expires_ms.is_some_and(|expires| expires <= TokioRuntime::wall_now().0) {
+            notes += &format!("\n{hosts}: EXPIRED");
+        }
         if it.failures > 0 {
             notes += &format!(
                 "\n{hosts}: {}; next attempt at {}",
