@@ -7,7 +7,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
@@ -46,6 +46,8 @@ pub(super) struct Record {
     pub(super) longest_pause: Duration,
     pub(super) last_pause: Duration,
     pub(super) closes: usize,
+    /// The kind and the time of the last close, for the message of a failed test.
+    last_close: Option<(io::ErrorKind, SystemTime)>,
 }
 
 #[derive(Clone, Default)]
@@ -151,7 +153,9 @@ impl Clients {
                     {
                         let ended = exchange(&mut stream, kind, client, &records).await.unwrap_err();
                         assert_ne!(ended.kind(), io::ErrorKind::InvalidData, "{kind:?}: {ended}");
-                        records.0.lock()[client].1.closes += 1;
+                        let record = &mut records.0.lock()[client].1;
+                        record.closes += 1;
+                        record.last_close = Some((ended.kind(), SystemTime::now()));
                     }
                     sleep(Duration::from_millis(100)).await;
                 }

@@ -29,6 +29,8 @@ const VERDICT_AFTER: Duration = Duration::from_millis(4_500);
 const PROBE_INTERVAL: Duration = Duration::from_millis(600);
 /// The connections in one round of probes.
 pub(super) const SAMPLE: usize = 32;
+/// Time in which repetitions cause at most one round of probes. More would add to an overload that delays all packets.
+const REPEAT_ROUND: Duration = Duration::from_millis(50);
 /// Silence after which all connections end, if clients at this many addresses were heard in the time before.
 /// It exceeds the time in which the cluster replaces an owner that has lost its uplink.
 const SILENCE_MAX: Duration = Duration::from_secs(12);
@@ -98,7 +100,7 @@ pub(super) struct FlowDelivery {
 }
 
 impl FlowDelivery {
-    /// Records a socket's packet. Returns whether it is a repetition, after which a probe must ask for the client.
+    /// Records a socket's packet. Returns whether a probe must ask for the client, as it does after a repetition.
     pub(super) fn record_reply(
         &mut self,
         header: &TcpHeader,
@@ -112,7 +114,7 @@ impl FlowDelivery {
         if is_heard && !self.client.is_full {
             self.socket.count_repeat(now, path.steady_since);
         }
-        true
+        path.allows_probe(now)
     }
 
     pub(super) fn record_request(&mut self, header: &TcpHeader, path: &mut PathDelivery, now: BootTime) {
@@ -167,6 +169,8 @@ pub(super) struct PathDelivery {
     /// Time at which a client last repeated a segment.
     repeated_at: Option<BootTime>,
     probed_at: Option<BootTime>,
+    /// The start of the present round of probes after repetitions, and their number in it.
+    repeat_round: (BootTime, usize),
     /// Time of the first probe after the sockets' last packet.
     unsent_since: Option<BootTime>,
     /// Time at which a client first acknowledged data.
@@ -187,6 +191,12 @@ impl PathDelivery {
     /// Discards the signs of a fault, because the link explains them.
     pub(super) const fn record_break(&mut self, now: BootTime) {
         (self.steady_since, self.unsent_since) = (now, None);
+    }
+
+    fn allows_probe(&mut self, now: BootTime) -> bool {
+        let (began, count) = self.repeat_round;
+        self.repeat_round = if now.since(began) < REPEAT_ROUND { (began, count + 1) } else { (now, 1) };
+        self.repeat_round.1 <= SAMPLE
     }
 
     fn record_answer(&mut self, now: BootTime, has_new_data: bool) {

@@ -126,6 +126,8 @@ struct Outgoing {
     acknowledged_bytes: u64,
     /// Time since which each message has left packets in the queue.
     congested_since: Option<BootTime>,
+    /// The bytes that large packets may send beyond the window. They get as many as the small ones that overtake them.
+    large_credit: isize,
 }
 
 impl Outgoing {
@@ -171,10 +173,17 @@ impl Outbox {
         }
     }
 
-    /// Returns the next message. Small packets come first, and large ones only as far as the window allows.
+    /// Returns the next message. Small packets come first, and large ones as far as the window or their credit allows.
     pub(super) fn take(&self, now: BootTime) -> RelayMessage {
-        let Outgoing { message, packets: queue, window, received_bytes, acknowledged_bytes, congested_since } =
-            &mut *self.content.lock();
+        let Outgoing {
+            message,
+            packets: queue,
+            window,
+            received_bytes,
+            acknowledged_bytes,
+            congested_since,
+            large_credit,
+        } = &mut *self.content.lock();
         let (mut packets, mut large_bytes) = (Vec::new(), 0);
         let mut send = |window: &mut Window, packet: Vec<u8>| {
             window.add(packet.len());
@@ -183,15 +192,20 @@ impl Outbox {
         while window.has_room(SMALL_BYTES_MAX)
             && let Some((_, packet)) = queue.pop_small()
         {
+            *large_credit += packet.len().cast_signed();
             send(window, packet);
         }
-        while window.has_room(0)
-            && large_bytes < MESSAGE_BYTES_MAX
+        while ((window.has_room(0) && large_bytes < MESSAGE_BYTES_MAX) || *large_credit > 0)
             && let Some((_, packet)) = queue.pop_large()
         {
+            if *large_credit > 0 {
+                *large_credit -= packet.len().cast_signed();
+            }
             large_bytes += packet.len();
             send(window, packet);
         }
+        // Unused credit is not saved, or a later download would flood the line.
+        *large_credit = (*large_credit).min(0);
         window.end_message(now);
         *congested_since = congested_since.or(Some(now)).filter(|_| queue.has_small() || queue.has_large());
         *acknowledged_bytes = *received_bytes;

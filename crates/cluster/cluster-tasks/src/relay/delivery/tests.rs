@@ -194,3 +194,19 @@ fn a_silence_at_several_addresses_ends_the_connections_and_blames_no_host() {
         assert_eq!(path.judge(now, || addresses), verdict);
     }
 }
+
+#[test]
+fn repetitions_of_many_connections_cause_few_probes() {
+    let mut path = PathDelivery::default();
+    let mut header = TcpHeader::parse(&model_packet(flow(1), true, 0x10)).unwrap();
+    header.data_bytes = DATA_BYTES as usize;
+    for second in 1..3 {
+        let now = BootTime(Duration::from_secs(second));
+        let asks_for_probe = |_: &u32| {
+            let mut connection = FlowDelivery::default();
+            connection.record_reply(&header, &mut path, now);
+            connection.record_reply(&header, &mut path, now)
+        };
+        assert_eq!((0..9_000).filter(asks_for_probe).count(), SAMPLE);
+    }
+}

@@ -51,7 +51,7 @@ impl PacketQueue {
         self.small.pop_front().inspect(|(_, packet)| self.bytes -= packet.len())
     }
 
-    /// The small packets must have left, because they may be earlier ones of the same connection.
+    /// It may overtake a small packet of its connection, unless all those have left.
     pub(super) fn pop_large(&mut self) -> Option<(Flow, Vec<u8>)> {
         let flow = self.turns.pop_front()?;
         let backlog = self.backlogs.get_mut(&flow)?;

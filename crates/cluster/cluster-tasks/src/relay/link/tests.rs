@@ -77,3 +77,27 @@ fn a_link_that_cannot_keep_up_is_late_although_each_message_is_prompt() {
     }
     assert_eq!([lateness[50], lateness[149], lateness[299]], [false, true, false]);
 }
+
+#[test]
+fn small_packets_that_fill_the_window_starve_no_download() {
+    let (sender, receiver) = (Outbox::default(), Outbox::default());
+    let (mut in_transit, mut large_bytes) = (VecDeque::new(), 0);
+    sender.acknowledge(&receiver.take(BootTime::default()), BootTime::default());
+    for step in 0..2_000 {
+        let now = BootTime(step * MILLISECOND);
+        (0..10).for_each(|port| sender.push(flow(port), vec![0; ECHO_BYTES]));
+        sender.push(flow(99), vec![0; 1_280]);
+        // After a quick start, a busy host lengthens each round trip.
+        in_transit.push_back((step + if step < 100 { 10 } else { 100 }, sender.take(now)));
+        while let Some((_, message)) = in_transit.pop_front_if(|(due, _)| *due <= step) {
+            let sizes = message.packets.iter().map(Vec::len);
+            large_bytes += sizes.filter(|size| step >= 1_000 && *size > ECHO_BYTES).sum::<usize>();
+            receiver.acknowledge(&message, now);
+            sender.acknowledge(&receiver.take(now), now);
+        }
+    }
+    assert!(
+        (900_000..1_100_000).contains(&large_bytes),
+        "{large_bytes} bytes beside a million in small packets"
+    );
+}
