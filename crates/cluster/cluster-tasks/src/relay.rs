@@ -258,7 +258,7 @@ impl Relay {
             let received = self.0.forwarder.lock().receive(id, message, M::boot_now());
             received.inspect_err(|error| tracing::warn!(%error, "connections cannot be relayed")).is_ok()
         };
-        let until = channel.run::<M>(&outbox, self.timeout(), receive).await;
+        let until = channel.run::<M>(&outbox, || self.timeout(), receive).await;
         self.0.forwarder.lock().disconnect(id, until);
         self.0.busy.notify_one();
     }
@@ -320,7 +320,7 @@ impl Relay {
                 checked_at = now;
                 self.peers().contains(&peer) && self.0.keeper.lock().successor(id).is_none()
             };
-            channel.run::<M>(&outbox, self.timeout(), receive).await;
+            channel.run::<M>(&outbox, || self.timeout(), receive).await;
             self.0.keeper.lock().disconnect(id);
         }
         if is_dialling {

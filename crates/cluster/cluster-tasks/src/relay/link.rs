@@ -81,7 +81,7 @@ impl RelayChannel {
     pub(super) async fn run<M: NodeRuntime>(
         mut self,
         outbox: &Outbox,
-        timeout: Duration,
+        timeout: impl Fn() -> Duration,
         mut receive: impl FnMut(RelayMessage) -> bool,
     ) -> BootTime {
         let sending = async {
@@ -92,7 +92,7 @@ impl RelayChannel {
         };
         let mut is_reset = false;
         let receiving = async {
-            while let Ok(Some(message)) = M::timeout(timeout, self.receiver.recv()).await {
+            while let Ok(Some(message)) = M::timeout(timeout(), self.receiver.recv()).await {
                 outbox.acknowledge(&message, M::boot_now());
                 is_reset = message.is_reset;
                 if is_reset || !receive(message) {

@@ -5,7 +5,7 @@ use crate::address::floating_ip_driver::FloatingIpHandles;
 use crate::example::{ip, moved_state, owner};
 use crate::relay::addresses::Role;
 use crate::relay::tests::{FakeKernel, FakeSocket, flow};
-use crate::relay::{RelayChannel, RelayDialer};
+use crate::relay::{RelayChannel, RelayDialer, RelayMessage};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -108,4 +108,18 @@ async fn the_handover_of_a_routed_address_lasts_until_its_route_has_changed() {
     assert_eq!(targets(&state, &arrivals), Some(vec![NodeId(4)]), "the route may still leave for a moment");
     arrivals.complete(&ip());
     assert_eq!(targets(&state, &arrivals), None);
+}
+
+/// A keeper dials a restarted node before that has the agreed timings.
+#[tokio::test(start_paused = true)]
+async fn an_open_link_follows_a_longer_timeout() {
+    let relay = Relay::new(NodeId(1), Arc::new(FakeKernel::default()), Arc::new(NewSockets::default()));
+    let (keeper, forwarder) = RelayChannel::pair();
+    let link = tokio::spawn(relay.clone().serve::<TokioRuntime>(forwarder, NodeId(1), None));
+    sleep(Duration::from_millis(100)).await;
+    *relay.0.timeout.lock() = Duration::from_secs(3);
+    keeper.sender.send(RelayMessage::default()).await.unwrap();
+    let began = Instant::now();
+    link.await.unwrap();
+    assert_eq!(began.elapsed(), Duration::from_secs(3));
 }
