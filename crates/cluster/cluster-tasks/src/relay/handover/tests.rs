@@ -110,7 +110,7 @@ async fn the_handover_of_a_routed_address_lasts_until_its_route_has_changed() {
     assert_eq!(targets(&state, &arrivals), None);
 }
 
-/// A keeper dials a restarted node before that has the agreed timings.
+/// A keeper can dial a restarted node that does not know the agreed timings yet.
 #[tokio::test(start_paused = true)]
 async fn an_open_link_follows_a_longer_timeout() {
     let relay = Relay::new(NodeId(1), Arc::new(FakeKernel::default()), Arc::new(NewSockets::default()));
