@@ -22,6 +22,8 @@ const HEARTBEAT: Duration = Duration::from_millis(200);
 const REDIAL_TIME: Duration = Duration::from_secs(1);
 /// The most bytes of large packets in one message. A small packet waits for the messages ahead of it.
 const MESSAGE_BYTES_MAX: usize = 32 << 10;
+/// The most small packets in one message. Its receiver reads no packet and runs no timer until it has passed them all.
+const MESSAGE_PACKETS_MAX: usize = 128;
 /// The bytes by which small packets may exceed the window.
 const SMALL_BYTES_MAX: usize = 256 << 10;
 
@@ -189,9 +191,9 @@ impl Outbox {
             window.add(packet.len());
             packets.push(packet);
         };
-        while window.has_room(SMALL_BYTES_MAX)
-            && let Some((_, packet)) = queue.pop_small()
-        {
+        for _ in 0..MESSAGE_PACKETS_MAX {
+            let next = window.has_room(SMALL_BYTES_MAX).then(|| queue.pop_small());
+            let Some((_, packet)) = next.flatten() else { break };
             *large_credit += packet.len().cast_signed();
             send(window, packet);
         }

@@ -23,6 +23,8 @@ use twinsite_scheduling::raise_thread_priority;
 
 /// Worker threads of each runtime.
 const THREADS: usize = 2;
+/// Turns of the relay's tasks between two checks of its sockets and timers. In an overload, a turn takes milliseconds.
+const RELAY_EVENT_INTERVAL: u32 = 2;
 
 /// Starts the runtime for urgent tasks and the one for all others, in this order.
 pub(super) fn start_runtimes() -> Result<(Runtime, Runtime), NodeError> {
@@ -40,8 +42,9 @@ pub(super) fn start_runtimes() -> Result<(Runtime, Runtime), NodeError> {
 
 /// Starts the relay's runtime. It has one thread, because its packets must stay in order.
 pub(super) fn start_relay_runtime() -> Result<Runtime, NodeError> {
-    let built = Builder::new_multi_thread().enable_all().worker_threads(1).thread_name("relay").build();
-    built.map_err(|source| NodeError::System { what: "start the runtime", source })
+    let mut builder = Builder::new_multi_thread();
+    builder.enable_all().worker_threads(1).thread_name("relay").event_interval(RELAY_EVENT_INTERVAL);
+    builder.build().map_err(|source| NodeError::System { what: "start the runtime", source })
 }
 
 /// Connects to the guardian, if this node may own addresses. It holds none without a guardian.

@@ -101,3 +101,13 @@ fn small_packets_that_fill_the_window_starve_no_download() {
         "{large_bytes} bytes beside a million in small packets"
     );
 }
+
+#[test]
+fn a_change_of_the_list_waits_for_no_long_queue_of_small_packets() {
+    let (outbox, now) = (Outbox::default(), BootTime::default());
+    (0..4_000).for_each(|port| outbox.push(flow(port), vec![0; ECHO_BYTES]));
+    let ahead = outbox.take(now).packets.len();
+    outbox.write(|message| message.version = Some(1));
+    assert_eq!(outbox.take(now).version, Some(1));
+    assert!(ahead < 200, "{ahead}");
+}
