@@ -144,7 +144,7 @@ fn the_short_heartbeat_reaches_both_versions_of_socket_io() {
         let mut node = Command::new("node");
         node.current_dir(folder.path()).args(["-e", handshake]).arg(path("config.js")).arg(protocol);
         let opened = feed(&mut node, "");
-        assert!(opened.contains(r#""pingInterval":2000,"pingTimeout":8000"#), "{package}: {opened}");
+        assert!(opened.contains(r#""pingInterval":1000,"pingTimeout":9000"#), "{package}: {opened}");
     }
 }
 

@@ -72,12 +72,10 @@ fn outlasts_the_active_site(browser: &str) {
     assert!(times.is_none_or(|[silence, away]| silence.as_secs() < 8 && away.as_secs() < 6));
 }
 
-fn outlasts_its_entrance(browser: &str) {
-    for has_short_heartbeat in [true, false] {
-        if let Some([silence, away]) = lose(browser, has_short_heartbeat, lose_the_standby, AT_GRA) {
-            // With the default heartbeat, this fails if the participants' heartbeats end seconds apart.
-            assert!(silence.as_secs() < 3 && (!has_short_heartbeat || away.as_secs() < 13));
-        }
+fn outlasts_its_entrance(browser: &str, has_short_heartbeat: bool) {
+    if let Some([silence, away]) = lose(browser, has_short_heartbeat, lose_the_standby, AT_GRA) {
+        // With the default heartbeat, this fails if the participants' heartbeats end seconds apart.
+        assert!(silence.as_secs() < 3 && (!has_short_heartbeat || away.as_secs() < 13));
     }
 }
 
@@ -93,10 +91,20 @@ fn rare_firefox_outlasts_the_active_site() {
 
 #[test]
 fn rare_chromium_outlasts_its_entrance() {
-    outlasts_its_entrance("chromium");
+    outlasts_its_entrance("chromium", true);
 }
 
 #[test]
 fn rare_firefox_outlasts_its_entrance() {
-    outlasts_its_entrance("firefox-esr");
+    outlasts_its_entrance("firefox-esr", true);
+}
+
+#[test]
+fn rare_chromium_outlasts_its_entrance_with_the_default_heartbeat() {
+    outlasts_its_entrance("chromium", false);
+}
+
+#[test]
+fn rare_firefox_outlasts_its_entrance_with_the_default_heartbeat() {
+    outlasts_its_entrance("firefox-esr", false);
 }

@@ -165,12 +165,13 @@ try {
 
 // With `shortHeartbeat: true`, a participant leaves a silent entrance after 10 s, and not after 45 s. The server has no
 // setting for this, so the option is added where Socket.IO 2 or 4 starts.
+// Participants leave up to one interval apart, and hear nothing of each other in that time.
 if (own.shortHeartbeat) {
   const socketIo = require('socket.io');
   const server = (socketIo.Server || socketIo).prototype;
   const attach = server.attach;
   server.attach = function (target, options) {
-    return attach.call(this, target, { ...options, pingInterval: 2000, pingTimeout: 8000 });
+    return attach.call(this, target, { ...options, pingInterval: 1000, pingTimeout: 9000 });
   };
 }
 
