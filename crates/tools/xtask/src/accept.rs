@@ -28,7 +28,7 @@ pub struct AcceptArguments {
     /// Use the long counts, with which a part can take hours
     #[arg(long)]
     long: bool,
-    /// Use this optimised program for the tests of speed, instead of building one with the profile `release`
+    /// Use this optimised program for the tests of speed, instead of building one; the drills then use it too
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     /// Start over, ignoring the results of an earlier run of this revision
@@ -88,9 +88,11 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
     }
     let (counts, suffix) = if arguments.long { (Counts::Long, "-long") } else { (Counts::Short, "") };
     let revision = revision();
+    let given = arguments.program.as_deref().map(absolute).transpose()?;
+    let drill_program = given.clone().unwrap_or_else(|| target().join("quick/twinsite"));
     let mut planned = Vec::new();
     for part in wanted {
-        let (mut jobs, part) = (part.jobs(counts)?, part.name() + suffix);
+        let (mut jobs, part) = (part.jobs(counts, &drill_program)?, part.name() + suffix);
         let mut report = Report::open(&part);
         report.items.retain(|name, item| {
             let is_current = arguments.failed || (item.revision == revision && !arguments.again);
@@ -111,7 +113,7 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
     }
     let jobs = planned.iter_mut().flat_map(|(_, _, jobs)| jobs);
     for job in jobs.filter(|job| job.item == NEEDS_OPTIMISED_PROGRAM) {
-        job.command.env("TWINSITE_PROGRAM", optimised_program(arguments)?);
+        job.command.env("TWINSITE_PROGRAM", given.clone().map_or_else(build_optimised, Ok)?);
     }
     settle_disk()?;
     let _awake = CpuIdleInhibitor::keep();
@@ -122,10 +124,11 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
     if failed == 0 { Ok(()) } else { Err(TaskError::Failed(format!("{failed} items failed"))) }
 }
 
-fn optimised_program(arguments: &AcceptArguments) -> Result<PathBuf, TaskError> {
-    if let Some(path) = &arguments.program {
-        return fs::canonicalize(path).map_err(|source| TaskError::File { path: path.clone(), source });
-    }
+fn absolute(path: &Path) -> Result<PathBuf, TaskError> {
+    fs::canonicalize(path).map_err(|source| TaskError::File { path: path.to_owned(), source })
+}
+
+fn build_optimised() -> Result<PathBuf, TaskError> {
     anstream::println!("building with `release`; a first build takes about 25 min on two cores");
     run(&mut cargo(&["build", "--release", "--package", "twinsite"]))?;
     Ok(target().join("release/twinsite"))

@@ -4,6 +4,7 @@ use crate::error::TaskError;
 use crate::folders::{root, target};
 use serde::Deserialize;
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -50,7 +51,7 @@ struct Guards {
 /// All files in `scenarios/`, in the order of their names.
 fn read() -> Result<Vec<Scenario>, TaskError> {
     let folder = root().join("scenarios");
-    let failed = |path: &std::path::Path, source| TaskError::File { path: path.to_owned(), source };
+    let failed = |path: &Path, source| TaskError::File { path: path.to_owned(), source };
     let entries = fs::read_dir(&folder).map_err(|error| failed(&folder, error))?;
     let mut scenarios = Vec::new();
     for entry in entries {
@@ -83,21 +84,21 @@ impl Drill {
     }
 
     /// Builds `twinsite drill run NAME`, which uses a lab if it can. Its reports go to the target folder.
-    pub fn as_operator(&self, runs: u32) -> Command {
-        let mut command = self.command(["drill", "run"], runs);
+    pub fn as_operator(&self, program: &Path, runs: u32) -> Command {
+        let mut command = self.command(program, ["drill", "run"], runs);
         command.arg("--reports").arg(target().join("drills"));
         command
     }
 
     /// Builds `twinsite demo --scenario NAME`, on loopback addresses, and with the embedded store if possible.
-    pub fn in_demo(&self, runs: u32) -> Command {
-        let mut command = self.command(["demo", "--scenario"], runs);
+    pub fn in_demo(&self, program: &Path, runs: u32) -> Command {
+        let mut command = self.command(program, ["demo", "--scenario"], runs);
         command.args((!self.needs_redis).then_some("--embedded"));
         command
     }
 
-    fn command(&self, words: [&str; 2], runs: u32) -> Command {
-        let mut command = Command::new(target().join("quick/twinsite"));
+    fn command(&self, program: &Path, words: [&str; 2], runs: u32) -> Command {
+        let mut command = Command::new(program);
         command.args(words).args([&self.name, "--json", "--runs", &runs.to_string()]);
         if !self.own_timings {
             command.args(["--profile", "lan"]);

@@ -9,6 +9,7 @@ use crate::simulate::{timed_sweep, unused_seed};
 use crate::test::nextest;
 use crate::tools::found;
 use clap::ValueEnum;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -45,7 +46,7 @@ pub enum Part {
     Fuzz,
     /// Every state of the models
     Models,
-    /// New seeds of the simulation
+    /// The tests of the controller and the simulation, and new seeds
     Simulation,
 }
 
@@ -103,24 +104,24 @@ const TEST_GROUPS: [TestGroup; 21] = [
     TestGroup {
         part: Part::Cluster,
         modules: &["cluster"],
-        minutes: (8, 30),
+        minutes: (7, 30),
         counts: &[("TWINSITE_KILLS", 50, 200), (ROUNDS, 1, 20)],
     },
     TestGroup {
         part: Part::Cluster,
         modules: &["cluster::busy_host"],
-        minutes: (3, 22),
+        minutes: (2, 22),
         counts: &[("TWINSITE_STRESS_SECONDS", 60, 600)],
     },
-    once(Part::Founding, &["founding"], 4),
+    once(Part::Founding, &["founding"], 3),
     TestGroup {
         part: Part::Founding,
         modules: &["founding::acme"],
         minutes: (4, 20),
         counts: &[(ROUNDS, 7, 21)],
     },
-    once(Part::Founding, &["founding::situations"], 3),
-    once(Part::Founding, &["founding::services"], 3),
+    once(Part::Founding, &["founding::situations"], 11),
+    once(Part::Founding, &["founding::services"], 2),
     once(Part::Meetings, &["founding::calls"], 8),
     once(Part::Meetings, &["founding::calls::entrances"], 5),
     TestGroup { part: Part::Meetings, modules: &["meetings"], minutes: (3, 45), counts: &[(ROUNDS, 1, 20)] },
@@ -129,12 +130,12 @@ const TEST_GROUPS: [TestGroup; 21] = [
     TestGroup {
         part: Part::Traffic,
         modules: &["traffic"],
-        minutes: (5, 15),
+        minutes: (4, 15),
         counts: &[(ROUNDS, 2, 20), ("TWINSITE_OVERLOAD_SECONDS", 20, 60)],
     },
-    TestGroup { part: Part::Traffic, modules: &["redis"], minutes: (4, 30), counts: &[(ROUNDS, 2, 50)] },
+    TestGroup { part: Part::Traffic, modules: &["redis"], minutes: (3, 30), counts: &[(ROUNDS, 2, 50)] },
     once(Part::Rehearsal, &["rehearsal"], 3),
-    once(Part::Rehearsal, &["rehearsal::drills", "rehearsal::live_drills"], 5),
+    once(Part::Rehearsal, &["rehearsal::drills", "rehearsal::live_drills"], 2),
     once(Part::Packages, &["operation::package"], 3),
     once(Part::Packages, &["operation::playbooks"], 2),
     once(Part::Packages, &["operation::lifecycle"], 5),
@@ -142,6 +143,9 @@ const TEST_GROUPS: [TestGroup; 21] = [
 
 /// These tests measure the program's speed, so they get the build that users get.
 pub const NEEDS_OPTIMISED_PROGRAM: &str = "address::kept::cost";
+
+/// These tests run in simulated time.
+const SIMULATED: &str = "package(/^twinsite-(controller|sim)$/)";
 
 /// These tests only run shipped scenarios, as the parts with drills do.
 const REPEATED_BY_DRILLS: &str = "rehearsal::scenarios";
@@ -187,11 +191,12 @@ impl Part {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
-    pub fn jobs(self, counts: Counts) -> Result<Vec<Job>, TaskError> {
+    /// Returns its items. The drills among them run `program`.
+    pub fn jobs(self, counts: Counts, program: &Path) -> Result<Vec<Job>, TaskError> {
         Ok(match self {
             Self::Crates => crate_tests(counts),
             Self::CoreDrills | Self::ProviderDrills | Self::LabDrills | Self::OtherDrills => {
-                drill_jobs(self, possible_drills(self)?, counts)
+                drill_jobs(self, possible_drills(self)?, counts, program)
             }
             Self::Fuzz => fuzzing(counts),
             Self::Models => {
@@ -199,11 +204,7 @@ impl Part {
                 command.env("CARGO_TARGET_DIR", target().join("models"));
                 vec![other("every state of both models", command, 3)]
             }
-            Self::Simulation => {
-                let minutes = counts.pick(10, 60);
-                let command = timed_sweep(Duration::from_mins(minutes), unused_seed());
-                vec![other(&format!("new seeds for {minutes} min"), command, minutes)]
-            }
+            Self::Simulation => simulation(counts),
             _ => {
                 TEST_GROUPS.iter().filter(|group| group.part == self).map(|group| group.job(counts)).collect()
             }
@@ -245,13 +246,21 @@ fn other(item: &str, command: Command, minutes: u64) -> Job {
 }
 
 fn crate_tests(counts: Counts) -> Vec<Job> {
-    const SIMULATED: &str = "package(/^twinsite-(controller|sim)$/)";
     let mut netlink = strict_tests("addresses in the kernel", "binary(netlink)", counts.pick(3, 25));
     netlink.command.env("TWINSITE_FREEZES", counts.pick("5", "100"));
     let filter = format!("all() - binary(e2e) - binary(netlink) - {SIMULATED} - test(fuzz_)");
     let mut others = strict_tests("the other crates", &filter, counts.pick(10, 40));
     others.command.env("TWINSITE_FLIPS", counts.pick("2000", "all"));
-    vec![netlink, strict_tests("controller and simulation", SIMULATED, 6), others]
+    vec![netlink, others]
+}
+
+fn simulation(counts: Counts) -> Vec<Job> {
+    let mut tests = strict_tests("controller and simulation", SIMULATED, 11);
+    // No test here measures real time, so they can share the machine.
+    tests.command.arg("--test-threads=6");
+    let minutes = counts.pick(5, 60);
+    let command = timed_sweep(Duration::from_mins(minutes), unused_seed());
+    vec![tests, other(&format!("new seeds for {minutes} min"), command, minutes)]
 }
 
 fn fuzzing(counts: Counts) -> Vec<Job> {
@@ -282,7 +291,7 @@ fn possible_drills(part: Part) -> Result<Vec<Drill>, TaskError> {
 }
 
 /// Runs each drill of a part as an operator would. A core drill also runs in the demo, without Redis if it can.
-fn drill_jobs(part: Part, drills: Vec<Drill>, counts: Counts) -> Vec<Job> {
+fn drill_jobs(part: Part, drills: Vec<Drill>, counts: Counts, program: &Path) -> Vec<Job> {
     let mut jobs = Vec::new();
     for drill in drills.into_iter().filter(|drill| part_of(drill) == part) {
         let job = |item, command, runs| Job {
@@ -292,10 +301,10 @@ fn drill_jobs(part: Part, drills: Vec<Drill>, counts: Counts) -> Vec<Job> {
             expected: drill.run_time() * runs,
         };
         let runs = runs_of(&drill, counts);
-        jobs.push(job(drill.name.clone(), drill.as_operator(runs), runs));
+        jobs.push(job(drill.name.clone(), drill.as_operator(program, runs), runs));
         if part == Part::CoreDrills {
             let runs = counts.pick(1, runs);
-            jobs.push(job(format!("{}, in the demo", drill.name), drill.in_demo(runs), runs));
+            jobs.push(job(format!("{}, in the demo", drill.name), drill.in_demo(program, runs), runs));
         }
     }
     jobs
@@ -340,9 +349,10 @@ mod tests {
     use crate::run::read;
 
     fn expected(part: Part) -> Duration {
-        let mut jobs = drill_jobs(part, drills::all().unwrap(), Counts::Short);
+        let program = Path::new("twinsite");
+        let mut jobs = drill_jobs(part, drills::all().unwrap(), Counts::Short, program);
         if jobs.is_empty() {
-            jobs = part.jobs(Counts::Short).unwrap();
+            jobs = part.jobs(Counts::Short, program).unwrap();
         }
         jobs.iter().map(|job| job.expected).sum()
     }
