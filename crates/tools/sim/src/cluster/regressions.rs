@@ -242,6 +242,17 @@ fn an_address_returns_when_the_back_off_ends() {
     });
 }
 
+/// The witness alone cannot locate this fault, and would need a minute.
+#[test]
+fn a_probe_target_shows_a_dropped_owner_within_seconds() {
+    check(Plan { host_probes: HostProbes::OnlyTarget, ..Plan::fixed(&[1, 3, 5]) }, |cluster| {
+        assert_eq!(cluster.wait_for_service(10_000 * MS), 0);
+        cluster.run_with_requests(Executor::now() + 3_000 * MS);
+        cluster.nodes[0].kernel.obstruct(Some(Obstacle::GatewayDrops));
+        assert_eq!(cluster.wait_for_service(7_500 * MS), 1);
+    });
+}
+
 /// Every node with a driver has a routed address bound. An excluded owner must serve until the route has left it.
 #[test]
 fn only_the_sites_of_a_routed_address_carry_it() {

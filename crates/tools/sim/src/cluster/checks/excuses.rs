@@ -111,20 +111,22 @@ impl SimulationRun {
             self.nodes.iter().any(|node| node.kernel.obstacle().is_some_and(|it| wanted.contains(&it)))
         };
         let has_target = ip.probe_target.is_some() && !has(&[Obstacle::TargetDead, Obstacle::Unmeasured]);
-        if !obstacle.needs_observers() || obstacle == Obstacle::GatewayDrops && has_target {
+        if !obstacle.needs_observers() {
             return Visibility::Located;
         }
         let observers =
             (0..self.nodes.len()).filter(|node| self.shows_fault(ip, *node, holder, obstacle)).count();
         let are_probes_disturbed =
             has(&[Obstacle::HidesOwnAddress, Obstacle::BansWitness, Obstacle::LossyProbes]);
-        match observers {
+        let to_observers = match observers {
             0 => Visibility::Invisible,
             _ if are_probes_disturbed => Visibility::Unlocated,
             _ if self.plan.host_probes.respond() => Visibility::Located,
             2.. if !ip.provider.is_routed() => Visibility::Located,
             _ => Visibility::Unlocated,
-        }
+        };
+        let needs_target = obstacle == Obstacle::GatewayDrops && to_observers != Visibility::Located;
+        if needs_target && has_target { Visibility::ByTarget } else { to_observers }
     }
 
     /// Whether a node's probes of the address fail for the holder's obstacle, and count.

@@ -55,6 +55,8 @@ pub(crate) enum Visibility {
     /// The evidence points at the holder, or it has no fault.
     #[default]
     Located,
+    /// Only the holder's probe target locates the fault, which takes [`TARGET_DETECTION`].
+    ByTarget,
     /// Probes fail, but the observer or the provider may be the cause. The address moves after a minute.
     Unlocated,
     /// No probe shows the fault.
@@ -63,6 +65,9 @@ pub(crate) enum Visibility {
 
 /// Time for which a routed address waits for its crashed owner to restart.
 const RESTART: Duration = Duration::from_secs(10);
+
+/// Time until a probe target counts as silent: the interval and the timeout of its probes, and a second failure.
+const TARGET_DETECTION: Duration = Duration::from_secs(4);
 
 fn members(places: NodeSet) -> impl Iterator<Item = usize> {
     (0..PLACES_MAX).filter(move |place| places >> place & 1 == 1)
@@ -92,6 +97,8 @@ struct Limits {
     detection: TrueTime,
     /// Extra time while the probes cannot locate the fault.
     unlocated: TrueTime,
+    /// Extra time if only the probe target locates the fault.
+    by_target: TrueTime,
     /// Extra time for each node that gets the address first and cannot serve it.
     attempt: TrueTime,
     /// Extra time for a provider-routed address.
@@ -107,6 +114,7 @@ impl Limits {
             takeover: limit(timing.takeover_limit()),
             detection: limit(timing.detection_time()),
             unlocated: limit(Duration::from_mins(1)),
+            by_target: limit(TARGET_DETECTION),
             attempt: limit(timing.attempt_limit()),
             // The cluster waits for the owner to restart, then waits out the last owner's call. Another node
             // then reads the routing, calls the provider and verifies the result.
@@ -133,8 +141,8 @@ struct Address {
     is_routed: bool,
     /// When an external client was last served, or an excuse last held.
     answered: TrueTime,
-    /// Since when the holder's fault has been [`Visibility::Unlocated`].
-    unlocated_since: Option<TrueTime>,
+    /// The evidence about the holder's fault, and since when it has been the same.
+    visibility: (Visibility, TrueTime),
     /// When a back-off last excluded each candidate.
     waited: [TrueTime; PLACES_MAX],
     /// The node that held it last.
@@ -190,7 +198,7 @@ impl LivenessChecker {
                     candidates,
                     is_routed,
                     answered: 0,
-                    unlocated_since: None,
+                    visibility: (Visibility::Located, 0),
                     waited: [0; PLACES_MAX],
                     holder: None,
                 },
@@ -215,7 +223,7 @@ impl LivenessChecker {
 
     /// Returns the longest downtime that the rule allows. `is_running` means that the owner runs but clients cannot reach it.
     pub(crate) fn longest(&self, is_running: bool) -> TrueTime {
-        let Limits { takeover, detection, unlocated, attempt, provider } = self.limits;
+        let Limits { takeover, detection, unlocated, attempt, provider, .. } = self.limits;
         let routed = self.addresses.values().any(|address| address.is_routed);
         let detection = if routed { unlocated + detection } else { detection };
         let more = if is_running { detection + 3 * attempt } else { 0 };
@@ -263,11 +271,16 @@ impl LivenessChecker {
         let Some(address) = self.addresses.get_mut(ip) else { return };
         address.holder = members(holders).next().or(address.holder);
         members(excuse.waiting).for_each(|place| address.waited[place] = now);
-        let is_unlocated = excuse.visibility == Visibility::Unlocated;
-        address.unlocated_since = is_unlocated.then(|| address.unlocated_since.unwrap_or(now));
+        if address.visibility.0 != excuse.visibility {
+            address.visibility = (excuse.visibility, now);
+        }
         let is_excused = excuse.by_operator
-            || excuse.visibility == Visibility::Invisible
-            || address.unlocated_since.is_some_and(|since| now - since < self.limits.unlocated);
+            || match address.visibility {
+                (Visibility::Located, _) => false,
+                (Visibility::ByTarget, since) => now - since < self.limits.by_target,
+                (Visibility::Unlocated, since) => now - since < self.limits.unlocated,
+                (Visibility::Invisible, _) => true,
+            };
         if is_excused || holders & self.condition.serving != 0 {
             address.answered = now;
             return;
@@ -431,6 +444,7 @@ mod tests {
         for excuse in [paused, with(Visibility::Unlocated), with(Visibility::Invisible), waiting(0b01110)] {
             assert_eq!(delay(excuse, 7_000 * MS), Some(7), "{excuse:?}");
         }
+        assert_eq!(delay(with(Visibility::ByTarget), TrueTime::MAX), Some(4));
         assert_eq!(delay(with(Visibility::Unlocated), TrueTime::MAX), Some(60));
         assert_eq!(delay(waiting(0b00110), TrueTime::MAX), Some(0), "another candidate need not wait");
     }

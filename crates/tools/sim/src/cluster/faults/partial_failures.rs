@@ -79,7 +79,10 @@ impl SimulationRun {
         due.sort_by_key(|(_, limit)| *limit);
         for (ip, limit) in due {
             self.run_with_requests(began + limit);
-            if !self.is_served(&ip.name) {
+            // The address may have moved to a standby whose black hole no probe can locate.
+            let at_holder = self.reached_node(&ip.name).and_then(|node| self.nodes[node].kernel.obstacle());
+            let may_stay = at_holder == Some(Obstacle::BlackHole) && !self.locates_black_hole(ip);
+            if !may_stay && !self.is_served(&ip.name) {
                 let detail = format!("{} is unserved {:.3} s after {which:?}", ip.name, limit as f64 / 1e9);
                 self.oracle.report(Rule::Served, Executor::now(), detail);
             }
@@ -114,6 +117,11 @@ impl SimulationRun {
         matches!(which, PartialFailure::Two(Obstacle::BlackHole, _))
             && at_owner != Some(Obstacle::BlackHole)
             && self.plan.host_probes != HostProbes::Answered
+    }
+
+    /// Whether probes can tell a black hole at the holder from one at the observer.
+    fn locates_black_hole(&self, ip: &FloatingIpSpec) -> bool {
+        !ip.provider.is_routed() || self.plan.host_probes == HostProbes::Answered
     }
 
     /// Keeps an obstacle at the holder of an address, and at no other host.
@@ -152,7 +160,7 @@ impl SimulationRun {
             Obstacle::FirstPortDropped | Obstacle::LastPortDropped if is_routed && !probes.respond() => {
                 return None;
             }
-            Obstacle::BlackHole if is_routed && probes != HostProbes::Answered => return None,
+            Obstacle::BlackHole if !self.locates_black_hole(ip) => return None,
             Obstacle::NoCarrier if !is_routed => {
                 Duration::from_secs(1) + 2 * PATH_CHECK_INTERVAL + 2 * report_interval(&timing)
             }
