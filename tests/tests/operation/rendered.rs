@@ -116,8 +116,26 @@ fn node_reads_the_configuration_of_a_meeting_server() {
     assert!(output.code == 1 && output.err.contains("set COOKIE_SECRET"), "{output:?}");
 }
 
+/// Writes a `config.js` for the example cluster into a new folder, beside a `config.own.js` with these settings.
+fn server_config(has_second_entrance: bool, settings: &str) -> tempfile::TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name);
+    let entrance = "[[floating_ip]]\nname = 'second'\njoins = 'public'\naddress = '2001:db8:2::1'\n\
+                    provider = 'fixed'\nnode = 'sbg-1'\n";
+    let example = include_str!("../../../deploy/example/cluster.toml");
+    std::fs::write(path("cluster.toml"), [example, if has_second_entrance { entrance } else { "" }].concat())
+        .unwrap();
+    let output =
+        run(&["render", "config-js", "gra-meet-1", "--cluster", path("cluster.toml").to_str().unwrap()]);
+    std::fs::write(path("config.js"), output.assert_success().out).unwrap();
+    std::fs::write(path("config.own.js"), format!("module.exports = {{ cookieSecret: 'a', {settings} }};"))
+        .unwrap();
+    folder
+}
+
+/// The server is in another folder than its `config.js`, as with a link to that file.
 #[test]
-fn the_short_heartbeat_reaches_both_versions_of_socket_io() {
+fn a_second_entrance_shortens_the_heartbeat_of_both_versions_of_socket_io() {
     let Some(scripts) = twinsite_tests::installed_scripts("socketio") else { return };
     let handshake = "require(process.argv[1]);
         const server = require('http').createServer().listen(0, '127.0.0.1', async () => {
@@ -126,26 +144,38 @@ fn the_short_heartbeat_reaches_both_versions_of_socket_io() {
             process.exit(0);
         });
         require('socket.io')(server, { cookie: false });";
-    for (package, protocol) in [("socket.io-2", "3"), ("socket.io", "4")] {
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name: &str| folder.path().join(name);
-        std::fs::create_dir(path("node_modules")).unwrap();
-        std::os::unix::fs::symlink(
-            scripts.join("node_modules").join(package),
-            path("node_modules/socket.io"),
-        )
-        .unwrap();
-        std::fs::write(path("config.js"), rendered("config-js", "gra-meet-1")).unwrap();
-        std::fs::write(
-            path("config.own.js"),
-            "module.exports = { shortHeartbeat: true, cookieSecret: 'a' };",
-        )
-        .unwrap();
-        let mut node = Command::new("node");
-        node.current_dir(folder.path()).args(["-e", handshake]).arg(path("config.js")).arg(protocol);
-        let opened = feed(&mut node, "");
-        assert!(opened.contains(r#""pingInterval":1000,"pingTimeout":9000"#), "{package}: {opened}");
+    let (short, long) = (r#""pingInterval":1000,"pingTimeout":9000"#, r#""pingInterval":25000,"#);
+    for (has_second_entrance, settings, expected) in [
+        (false, "", long),
+        (false, "shortHeartbeat: true", short),
+        (true, "", short),
+        (true, "shortHeartbeat: false", long),
+    ] {
+        let config = server_config(has_second_entrance, settings);
+        for (package, protocol) in [("socket.io-2", "3"), ("socket.io", "4")] {
+            let server = tempfile::tempdir().unwrap();
+            let modules = server.path().join("node_modules");
+            std::fs::create_dir(&modules).unwrap();
+            std::os::unix::fs::symlink(scripts.join("node_modules").join(package), modules.join("socket.io"))
+                .unwrap();
+            let mut node = Command::new("node");
+            node.current_dir(server.path()).args(["-e", handshake]).arg(config.path().join("config.js"));
+            let opened = feed(node.arg(protocol), "");
+            assert!(opened.contains(expected), "{package}, {has_second_entrance}, `{settings}`: {opened}");
+        }
     }
+}
+
+#[test]
+fn a_configuration_that_finds_no_socket_io_loads_with_a_warning() {
+    let Some(node) = require("node") else { return };
+    let (config, mut node) = (server_config(true, ""), Command::new(node));
+    node.current_dir(config.path()).args(["-p", "require('./config.js').listeningPort"]);
+    let output = twinsite_tests::run_command(node).assert_success();
+    assert!(
+        output.out.trim().parse::<u16>().is_ok() && output.err.contains("heartbeat stays long"),
+        "{output:?}"
+    );
 }
 
 /// The examples in the rendered page can be copied as commands.

@@ -32,10 +32,10 @@ fn add_entrance(spec: &mut ClusterSpec) {
 
 /// Returns the time for which the sound stops in all, and the time until both participants are connected again.
 #[allow(clippy::print_stdout, reason = "the manual has these times")]
-fn lose(browser: &str, has_short_heartbeat: bool, event: fn(&TwoSites), path: &str) -> Option<[Duration; 2]> {
+fn lose(browser: &str, settings: &str, event: fn(&TwoSites), path: &str) -> Option<[Duration; 2]> {
     let prepare = |sites: &TwoSites| {
         sites.add_ipv6();
-        let own = format!("module.exports = {{ shortHeartbeat: {has_short_heartbeat} }};");
+        let own = format!("module.exports = {{ {settings} }};");
         std::fs::write(sites.0.folder.path().join("config.own.js"), own).unwrap();
         sites.0.run(DESK, "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=meet.test -addext subjectAltName=DNS:meet.test -addext basicConstraints=CA:FALSE -keyout meet.key -out meet.pem");
         for host in [GRA, SBG] {
@@ -56,9 +56,7 @@ fn lose(browser: &str, has_short_heartbeat: bool, event: fn(&TwoSites), path: &s
     let reports = call.reports("join", &[path]);
     let [silence, away] =
         [longest(&reports, "silences"), longest(&reports, "joinedAt").saturating_sub(began)];
-    println!(
-        "{browser}, short heartbeat {has_short_heartbeat}: silence {silence:.1?}, signalling {away:.1?}"
-    );
+    println!("{browser}, settings `{settings}`: silence {silence:.1?}, signalling {away:.1?}");
     is_strict().then_some([silence, away])
 }
 
@@ -68,15 +66,19 @@ fn lose_the_standby(sites: &TwoSites) {
 }
 
 fn outlasts_the_active_site(browser: &str) {
-    let times = lose(browser, false, lose_the_site, AT_SBG);
+    let times = lose(browser, "", lose_the_site, AT_SBG);
     assert!(times.is_none_or(|[silence, away]| silence.as_secs() < 8 && away.as_secs() < 6));
 }
 
-fn outlasts_its_entrance(browser: &str, has_short_heartbeat: bool) {
-    if let Some([silence, away]) = lose(browser, has_short_heartbeat, lose_the_standby, AT_GRA) {
-        // With the default heartbeat, this fails if the participants' heartbeats end seconds apart.
-        assert!(silence.as_secs() < 3 && (!has_short_heartbeat || away.as_secs() < 13));
-    }
+fn outlasts_its_entrance(browser: &str) {
+    let times = lose(browser, "", lose_the_standby, AT_GRA);
+    assert!(times.is_none_or(|[silence, away]| silence.as_secs() < 3 && away.as_secs() < 13));
+}
+
+/// The media flows until a participant's heartbeat ends. The other's ends up to one interval of 25 s later.
+fn outlasts_its_entrance_with_the_long_heartbeat(browser: &str) {
+    let times = lose(browser, "shortHeartbeat: false", lose_the_standby, AT_GRA);
+    assert!(times.is_none_or(|[silence, _]| silence.as_secs() < 25 + 3));
 }
 
 #[test]
@@ -91,20 +93,20 @@ fn rare_firefox_outlasts_the_active_site() {
 
 #[test]
 fn rare_chromium_outlasts_its_entrance() {
-    outlasts_its_entrance("chromium", true);
+    outlasts_its_entrance("chromium");
 }
 
 #[test]
 fn rare_firefox_outlasts_its_entrance() {
-    outlasts_its_entrance("firefox-esr", true);
+    outlasts_its_entrance("firefox-esr");
 }
 
 #[test]
-fn rare_chromium_outlasts_its_entrance_with_the_default_heartbeat() {
-    outlasts_its_entrance("chromium", false);
+fn rare_chromium_outlasts_its_entrance_with_the_long_heartbeat() {
+    outlasts_its_entrance_with_the_long_heartbeat("chromium");
 }
 
 #[test]
-fn rare_firefox_outlasts_its_entrance_with_the_default_heartbeat() {
-    outlasts_its_entrance("firefox-esr", false);
+fn rare_firefox_outlasts_its_entrance_with_the_long_heartbeat() {
+    outlasts_its_entrance_with_the_long_heartbeat("firefox-esr");
 }

@@ -15,6 +15,7 @@ const REDIS = %REDIS%;
 const ADDRESS = %ADDRESS%; // of this instance; null if cluster.toml has a name
 const SITE_ADDRESS = %SITE_ADDRESS%;
 const FLOATING_IPS = %FLOATING_IPS%;
+const HAS_SECOND_ENTRANCE = %HAS_SECOND_ENTRANCE%;
 const ANY = %LISTEN_ANY%;
 
 let own = {};
@@ -163,16 +164,23 @@ try {
 
 // --- the short heartbeat -----------------------------------------------------------------------------------------------
 
-// With `shortHeartbeat: true`, a participant leaves a silent entrance after 10 s, and not after 45 s. The server has no
-// setting for this, so the option is added where Socket.IO 2 or 4 starts.
-// Participants leave up to one interval apart, and hear nothing of each other in that time.
-if (own.shortHeartbeat) {
-  const socketIo = require('socket.io');
-  const server = (socketIo.Server || socketIo).prototype;
-  const attach = server.attach;
-  server.attach = function (target, options) {
-    return attach.call(this, target, { ...options, pingInterval: 1000, pingTimeout: 9000 });
-  };
+// With this heartbeat, a participant leaves a silent entrance after 10 s, and not after 45 s. Participants leave up to one
+// interval apart, and hear nothing of each other in that time. `shortHeartbeat` in config.own.js switches it on or off.
+// The server has no setting for it, so the option is added where Socket.IO 2 or 4 starts.
+if (own.shortHeartbeat === undefined ? HAS_SECOND_ENTRANCE : own.shortHeartbeat) {
+  try {
+    // This file may be a link to a folder outside the server.
+    const socketIo = require(require.resolve('socket.io', { paths: [ __dirname, process.cwd() ] }));
+    const server = (socketIo.Server || socketIo).prototype;
+    const attach = server.attach;
+    server.attach = function (target, options) {
+      return attach.call(this, target, { ...options, pingInterval: 1000, pingTimeout: 9000 });
+    };
+  } catch (error) {
+    // The server would hide an exception, and start with its defaults.
+    console.warn(`config.js: Socket.IO does not load from ${__dirname}, so its heartbeat stays long; ` +
+      "put this file into the server's folder, or write shortHeartbeat: false in config.own.js");
+  }
 }
 
 // --- what the server reads ---------------------------------------------------------------------------------------------

@@ -40,6 +40,7 @@ pub(super) fn render(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Fra
             json!(site.and_then(|it| it.announced_name.clone().or(it.announced_ip.map(|ip| ip.to_string())))),
         ),
         ("%FLOATING_IPS%", floating.map(|ip| json!(ip.address)).collect()),
+        ("%HAS_SECOND_ENTRANCE%", json!(known.spec.floating_ips.iter().any(|ip| ip.joins.is_some()))),
         ("%FORWARDED%", json!(known.spec.media.forward)),
         ("%PROBE_PORT%", json!(ports.probe())),
         ("%LISTEN_ANY%", json!(if is_ipv6 { "::" } else { "0.0.0.0" })),
