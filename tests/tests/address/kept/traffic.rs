@@ -108,8 +108,8 @@ async fn serve(mut stream: BufReader<TcpStream>, records: Records) -> io::Result
                 stream.read_exact(&mut frame).await?;
                 stream.write_all(&frame).await?;
             },
-            "Listening" | "Events" => return send_frames(&mut stream, 1).await,
-            "Download" => return send_frames(&mut stream, BULK_FRAMES).await,
+            "Listening" | "Events" => return send_frames(&mut stream, 0, 1).await,
+            "Download" => return send_frames(&mut stream, 0, BULK_FRAMES).await,
             "page" => stream.write_all(&vec![b'.'; PAGE_BYTES]).await?,
             _ => {}
         }
@@ -149,7 +149,7 @@ impl Clients {
                 sleep(spread.mul_f64(fastrand::f64())).await;
                 loop {
                     if let Ok(Ok(mut stream)) =
-                        timeout(Duration::from_secs(2), open(server, &tls, kind, client)).await
+                        timeout(Duration::from_secs(2), open(server, &tls, kind, client, &records)).await
                     {
                         let ended = exchange(&mut stream, kind, client, &records).await.unwrap_err();
                         assert_ne!(ended.kind(), io::ErrorKind::InvalidData, "{kind:?}: {ended}");
@@ -164,11 +164,13 @@ impl Clients {
     }
 }
 
+/// Returns a connection that has reached an upstream. A refusal is an error.
 async fn open(
     server: SocketAddr,
     tls: &TlsConnector,
     kind: Kind,
     client: usize,
+    records: &Records,
 ) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + use<>> {
     let stream = TcpStream::connect(server).await?;
     stream.set_nodelay(true)?;
@@ -184,7 +186,17 @@ async fn open(
     );
     stream.write_all(request.as_bytes()).await?;
     stream.flush().await?;
-    if kind != Kind::Upload {
+    if kind == Kind::Upload {
+        // An accepted upload gets no response, so only the upstream's record shows it.
+        let began = Instant::now();
+        stream.write_all(&frames(0, BULK_FRAMES)).await?;
+        stream.flush().await?;
+        while records.0.lock()[client].1.heard_at < Some(began) {
+            if let Ok(head) = timeout(BLOCK_INTERVAL, read_head(&mut stream)).await {
+                return Err(io::Error::other(head?));
+            }
+        }
+    } else {
         let head = read_head(&mut stream).await?;
         if !head.starts_with("HTTP/1.1 101") && !head.starts_with("HTTP/1.1 200") {
             return Err(io::Error::other(head));
@@ -201,7 +213,7 @@ async fn exchange(
     records: &Records,
 ) -> io::Result<()> {
     match kind {
-        Kind::Upload => return send_frames(stream, BULK_FRAMES).await,
+        Kind::Upload => return send_frames(stream, 1, BULK_FRAMES).await,
         Kind::Download => return receive_frames(stream, BULK_FRAMES, client, records).await,
         Kind::Listening | Kind::Events => return receive_frames(stream, 1, client, records).await,
         Kind::Talking => {}
@@ -227,8 +239,8 @@ fn frames(block: u64, count: u64) -> Vec<u8> {
     bytes
 }
 
-async fn send_frames(stream: &mut (impl AsyncWrite + Unpin), count: u64) -> io::Result<()> {
-    for block in 0.. {
+async fn send_frames(stream: &mut (impl AsyncWrite + Unpin), first_block: u64, count: u64) -> io::Result<()> {
+    for block in first_block.. {
         stream.write_all(&frames(block, count)).await?;
         stream.flush().await?;
         sleep(BLOCK_INTERVAL).await;
