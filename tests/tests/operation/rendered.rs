@@ -133,23 +133,24 @@ fn server_config(has_second_entrance: bool, settings: &str) -> tempfile::TempDir
     folder
 }
 
-/// The server is in another folder than its `config.js`, as with a link to that file.
+/// The server's folder is neither the working folder nor that of its `config.js`, as with a link to that file.
 #[test]
 fn a_second_entrance_shortens_the_heartbeat_of_both_versions_of_socket_io() {
     let Some(scripts) = twinsite_tests::installed_scripts("socketio") else { return };
-    let handshake = "require(process.argv[1]);
+    let handshake = "require(process.argv[2]);
         const server = require('http').createServer().listen(0, '127.0.0.1', async () => {
-            const url = `http://127.0.0.1:${server.address().port}/socket.io/?transport=polling&EIO=${process.argv[2]}`;
+            const url = `http://127.0.0.1:${server.address().port}/socket.io/?transport=polling&EIO=${process.argv[3]}`;
             process.stdout.write(await (await fetch(url)).text());
             process.exit(0);
         });
-        require('socket.io')(server, { cookie: false });";
+        require('socket.io')";
+    let usual = "(server, { cookie: false })";
     let (short, long) = (r#""pingInterval":1000,"pingTimeout":9000"#, r#""pingInterval":25000,"#);
-    for (has_second_entrance, settings, expected) in [
-        (false, "", long),
-        (false, "shortHeartbeat: true", short),
-        (true, "", short),
-        (true, "shortHeartbeat: false", long),
+    for (has_second_entrance, settings, start, expected) in [
+        (false, "shortHeartbeat: 'false'", usual, long),
+        (false, "shortHeartbeat: true", usual, short),
+        (true, "", "({ pingTimeout: 60000 }).listen(server)", short),
+        (true, "shortHeartbeat: false", usual, long),
     ] {
         let config = server_config(has_second_entrance, settings);
         for (package, protocol) in [("socket.io-2", "3"), ("socket.io", "4")] {
@@ -159,7 +160,8 @@ fn a_second_entrance_shortens_the_heartbeat_of_both_versions_of_socket_io() {
             std::os::unix::fs::symlink(scripts.join("node_modules").join(package), modules.join("socket.io"))
                 .unwrap();
             let mut node = Command::new("node");
-            node.current_dir(server.path()).args(["-e", handshake]).arg(config.path().join("config.js"));
+            std::fs::write(server.path().join("server.js"), [handshake, start].concat()).unwrap();
+            node.arg(server.path().join("server.js")).arg(config.path().join("config.js"));
             let opened = feed(node.arg(protocol), "");
             assert!(opened.contains(expected), "{package}, {has_second_entrance}, `{settings}`: {opened}");
         }
@@ -176,6 +178,15 @@ fn a_configuration_that_finds_no_socket_io_loads_with_a_warning() {
         output.out.trim().parse::<u16>().is_ok() && output.err.contains("heartbeat stays long"),
         "{output:?}"
     );
+}
+
+#[test]
+fn own_settings_that_need_a_missing_module_stop_the_server() {
+    let Some(node) = require("node") else { return };
+    let (config, mut node) = (server_config(false, "tls: require('missing')"), Command::new(node));
+    node.arg(config.path().join("config.js")).env("COOKIE_SECRET", "a");
+    let output = twinsite_tests::run_command(node);
+    assert!(output.code == 1 && output.err.contains("config.own.js, which does not load"), "{output:?}");
 }
 
 /// The examples in the rendered page can be copied as commands.

@@ -20,9 +20,11 @@ const ANY = %LISTEN_ANY%;
 
 let own = {};
 try {
-  own = require('./config.own.js');
+  if (fs.existsSync(`${__dirname}/config.own.js`)) own = require('./config.own.js');
 } catch (error) {
-  if (error.code !== 'MODULE_NOT_FOUND') throw error;
+  // The server would hide an exception, and start with its defaults.
+  console.error(`config.js: correct ${__dirname}/config.own.js, which does not load: ${String(error).split('\n')[0]}`);
+  process.exit(1);
 }
 
 // --- announcedIp -------------------------------------------------------------------------------------------------------
@@ -166,18 +168,25 @@ try {
 
 // With this heartbeat, a participant leaves a silent entrance after 10 s, and not after 45 s. Participants leave up to one
 // interval apart, and hear nothing of each other in that time. `shortHeartbeat` in config.own.js switches it on or off.
-// The server has no setting for it, so the option is added where Socket.IO 2 or 4 starts.
-if (own.shortHeartbeat === undefined ? HAS_SECOND_ENTRANCE : own.shortHeartbeat) {
+// The server has no setting for it, so the option is added where Socket.IO 2 or 4 starts, which must be after this file.
+const isHeartbeatChosen = typeof own.shortHeartbeat === 'boolean';
+if (!isHeartbeatChosen && own.shortHeartbeat !== undefined) {
+  console.warn('config.js: shortHeartbeat in config.own.js is ignored; write true or false, without quotes');
+}
+if (isHeartbeatChosen ? own.shortHeartbeat : HAS_SECOND_ENTRANCE) {
   try {
     // This file may be a link to a folder outside the server.
-    const socketIo = require(require.resolve('socket.io', { paths: [ __dirname, process.cwd() ] }));
+    const paths = [ require.main && require.main.path, __dirname, process.cwd() ].filter(Boolean);
+    const socketIo = require(require.resolve('socket.io', { paths }));
     const server = (socketIo.Server || socketIo).prototype;
     const attach = server.attach;
-    server.attach = function (target, options) {
-      return attach.call(this, target, { ...options, pingInterval: 1000, pingTimeout: 9000 });
+    const heartbeat = { pingInterval: 1000, pingTimeout: 9000 };
+    server.attach = server.listen = function (target, options) {
+      // In version 4, the options of the constructor win.
+      if (this.opts) Object.assign(this.opts, heartbeat);
+      return attach.call(this, target, { ...options, ...heartbeat });
     };
   } catch (error) {
-    // The server would hide an exception, and start with its defaults.
     console.warn(`config.js: Socket.IO does not load from ${__dirname}, so its heartbeat stays long; ` +
       "put this file into the server's folder, or write shortHeartbeat: false in config.own.js");
   }
