@@ -68,6 +68,8 @@ pub(super) struct Front {
     pub(super) urged: Option<String>,
     pub(super) accounts: usize,
     pub(super) certificates: usize,
+    /// The URLs of the orders that clients must not find.
+    hidden: Vec<String>,
     breakpoint: Option<Step>,
     /// Whether a request waits at the breakpoint.
     is_stopped: bool,
@@ -260,6 +262,8 @@ impl Authority {
         } else if path == "/order-plz" && value["status"] == "ready" {
             // Pebble reuses one authorization in a hundred, whatever its settings, and such an order skips the
             // breakpoints of the validation. This error makes the client send its request again.
+            let location = response.head.lines().find_map(|line| line.strip_prefix("Location: ")).unwrap();
+            self.front().hidden.push(location.to_owned());
             let nonce = response.head.lines().find(|line| line.starts_with("Replay-Nonce:")).unwrap();
             let problem = json!({ "type": "urn:ietf:params:acme:error:badNonce", "status": 400 });
             return Ok(Message::json("400 Bad Request", &format!("{nonce}\r\n"), &problem));
@@ -268,6 +272,9 @@ impl Authority {
             value["replaces"] = request.payload()["replaces"].clone();
             response.body = value.to_string().into_bytes();
             self.pass(Step::AfterOrder)?;
+        } else if let Some(orders) = value.get_mut("orders").and_then(Value::as_array_mut) {
+            orders.retain(|url| !self.front().hidden.iter().any(|hidden| url == hidden));
+            response.body = value.to_string().into_bytes();
         } else if path.starts_with("/finalize-order/") && response.head.contains(" 200 ") {
             self.front().certificates += 1;
             self.pass(Step::AfterFinalization)?;
