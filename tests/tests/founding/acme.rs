@@ -91,10 +91,14 @@ fn any_quorum_gets_a_certificate_and_a_withdrawn_node_gets_nothing() {
     lab.wait("status", "the headline", |status| headline(status).starts_with("HTTPS is not served"));
     lab.authority.release(true);
     let first = lab.wait_for_new("");
+    // This node runs before it learns of the certificate. It is no standby until it can present it.
+    lab.hosts.run(withdrawn, "ip link set eth0 down");
     lab.start_nodes(&NODES[..1]);
+    lab.hosts.run(withdrawn, "ip link set eth0 up && ip route add 203.0.113.0/24 dev eth0");
     lab.wait_for_standby();
-    lab.wait("members list", "three voters", |list| list[0]["heard"] == true);
     lab.run("switchover --to gra-1");
+    lab.wait_for_takeover("sbg-1");
+    lab.wait("members list", "three voters", |list| list[0]["heard"] == true);
     lab.run("members lead gra-1");
     lab.hosts.run(DESK, "twinsite credentials issue ada --role admin --folder meet");
     let keys = |host| lab.hosts.run(host, "ls /var/lib/twinsite/keys");

@@ -12,11 +12,40 @@ use twinsite_cluster_tasks::{NodeRuntime, PreflightFailures, record_success};
 use twinsite_consensus::TokioRuntime;
 use twinsite_floating_ip::{HostListener, HostListeners, Program, obstacle};
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
-use twinsite_model::{ClusterSpec, NodeId};
+use twinsite_model::{ClusterSpec, NodeId, State};
 use twinsite_node_config::config::NodeConfig;
 
 /// Interval between checks.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// The obstacles that keep this node from serving its addresses.
+#[derive(Clone)]
+pub(crate) struct Obstacles {
+    shared: Arc<NodeShared>,
+    found: watch::Receiver<Arc<PreflightFailures>>,
+}
+
+impl Obstacles {
+    /// Returns the findings of the last check, and a missing certificate.
+    ///
+    /// The certificate is checked at each call. A node that has just caught up may need one that it did not
+    /// need at the last check.
+    pub(crate) fn now(&self, state: &State) -> PreflightFailures {
+        let mut found = PreflightFailures::clone(&self.found.borrow());
+        let (Some(spec), Some(proxy)) = (&state.spec, &self.shared.proxy) else { return found };
+        let Some(why) = proxy.certificates().unusable_reason(TokioRuntime::wall_now()) else { return found };
+        for ip in eligible_ips(spec, self.shared.node.me).filter(|ip| !ip.tls_ports.is_empty()) {
+            let others = found.get(&ip.name).map(|others| format!("; {others}")).unwrap_or_default();
+            found.insert(ip.name.clone(), format!("it has no certificate for clients: {why}{others}"));
+        }
+        found
+    }
+
+    /// Completes when a check has other findings than the one before.
+    pub(crate) async fn changed(&mut self) -> Result<(), watch::error::RecvError> {
+        self.found.changed().await
+    }
+}
 
 /// Runs the checks of one node.
 pub(crate) struct Preflight {
@@ -27,18 +56,17 @@ pub(crate) struct Preflight {
 }
 
 impl Preflight {
-    /// Creates the checks for this node, and a receiver for their findings.
-    pub(crate) fn new(
-        shared: Arc<NodeShared>,
-        config: NodeConfig,
-    ) -> (Self, watch::Receiver<Arc<PreflightFailures>>) {
+    /// Creates the checks for this node, and a reader of their findings.
+    pub(crate) fn new(shared: Arc<NodeShared>, config: NodeConfig) -> (Self, Obstacles) {
         let (found, receiver) = watch::channel(Arc::default());
-        (Self { shared, config, found, programs: ProgramCache::default() }, receiver)
+        let obstacles = Obstacles { shared: Arc::clone(&shared), found: receiver };
+        (Self { shared, config, found, programs: ProgramCache::default() }, obstacles)
     }
 
     /// Repeats the checks until the task is dropped.
     pub(crate) async fn run(mut self) {
         loop {
+            let (state, mut changes) = self.shared.node.raft.subscribe();
             // An interface query may block in the kernel for a long time. It must not delay other tasks.
             let looked = tokio::task::spawn_blocking(move || {
                 let found = self.check_all();
@@ -54,7 +82,11 @@ impl Preflight {
                 changed
             });
             record_success();
-            tokio::time::sleep(LOOK_EVERY).await;
+            // A new node checks as soon as it has the specification. Otherwise it could be chosen unchecked.
+            tokio::select! {
+                () = tokio::time::sleep(LOOK_EVERY) => {}
+                Ok(_) = changes.next(), if state.spec.is_none() => {}
+            }
         }
     }
 
@@ -79,10 +111,6 @@ impl Preflight {
         let seen =
             self.shared.node.ip_driver.of(&ip.name).map(|ip_driver| ip_driver.observe()).unwrap_or_default();
         let mut reasons = Vec::new();
-        if let Some(proxy) = self.shared.proxy.as_ref().filter(|_| !ip.tls_ports.is_empty()) {
-            let why = proxy.certificates().unusable_reason(TokioRuntime::wall_now());
-            reasons.extend(why.map(|why| format!("it has no certificate for clients: {why}")));
-        }
         if seen.attached.is_none() {
             reasons.extend(self.config.interface(ip).and_then(|on| obstacle(ip.address, &on)));
             let taken = taken_ports(ip, listeners, |listener| self.programs.of(listener));

@@ -2,6 +2,7 @@
 
 use super::health_votes::VoteSource;
 use crate::tasks::address::paths::LastTraffic;
+use crate::tasks::address::preflight::Obstacles;
 use crate::tasks::address::relay::HostRelay;
 use crate::tasks::shared::NodeShared;
 use crate::tasks::traffic::announcing::AnnouncementView;
@@ -9,8 +10,7 @@ use crate::tasks::traffic::media;
 use std::sync::Arc;
 use tokio::sync::watch;
 use twinsite_cluster_tasks::{
-    ClientActivity, HostFacts, HostObservations, NodeRuntime, ObservationChange, PermitIssuer,
-    PreflightFailures, ProxyFacts,
+    ClientActivity, HostFacts, HostObservations, NodeRuntime, ObservationChange, PermitIssuer, ProxyFacts,
 };
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::{MediaView, UpstreamView};
@@ -30,7 +30,7 @@ pub(in crate::tasks) struct ObservationSources {
     /// Results of the media probes.
     pub media: watch::Receiver<MediaAnswers>,
     /// Obstacles that keep this node from serving its addresses.
-    pub obstacles: watch::Receiver<Arc<PreflightFailures>>,
+    pub obstacles: Obstacles,
     /// The permit issuer for this host's Redis endpoint, if it has one.
     pub permits: Option<PermitIssuer>,
     /// Whether `node.toml` has a `[program]`.
@@ -59,7 +59,7 @@ impl HostObservations for ObservationSources {
             has_votes: !self.upstreams.is_empty(),
             is_site_reachable: self.upstreams.is_site_reachable(),
             proxy: self.shared.relay.as_ref().map(|host| proxy_facts(host, self.has_program)),
-            obstacles: Arc::clone(&self.obstacles.borrow()),
+            obstacles: Arc::new(self.obstacles.now(state)),
             announced,
             redis: self.shared.redis.view(self.permits.as_ref()),
             certificate: self.shared.credentials.view(),

@@ -4,6 +4,7 @@
 mod self_check;
 
 use super::peer_diagnosis;
+use crate::tasks::address::preflight::Obstacles;
 use crate::tasks::exclusions::{REMOVED, is_removed};
 use crate::tasks::shared::NodeShared;
 use arc_swap::ArcSwapOption;
@@ -14,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use twinsite_cluster_tasks::{PathFindings, PreflightFailures, record_success, timing, unable_to_serve};
+use twinsite_cluster_tasks::{PathFindings, record_success, timing, unable_to_serve};
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::NodeId;
 use twinsite_node_config::config::HostConfig;
@@ -72,7 +73,7 @@ pub(crate) struct ReadinessMonitor {
     /// This host's local configuration.
     pub loaded: HostConfig,
     /// Obstacles that keep this node from serving its addresses.
-    pub obstacles: watch::Receiver<Arc<PreflightFailures>>,
+    pub obstacles: Obstacles,
     /// Findings about this node's paths to clients.
     pub paths: watch::Receiver<Arc<PathFindings>>,
     /// Short description of the node, for systemd.
@@ -97,7 +98,7 @@ impl ReadinessMonitor {
             }
             let state = self.shared.node.raft.state();
             let unable = || {
-                let mut obstacles = PreflightFailures::clone(&self.obstacles.borrow());
+                let mut obstacles = self.obstacles.now(&state);
                 obstacles.extend(self.paths.borrow().certain_faults());
                 unable_to_serve(&state, self.shared.node.me, &obstacles)
             };
