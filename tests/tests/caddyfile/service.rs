@@ -19,7 +19,7 @@ use twinsite_lab::layout::{HTTP_PORT, HTTPS_PORT, InstanceLayout};
 use twinsite_lab::process::{ClusterOptions, Launcher, MeetingProgram};
 use twinsite_model::Profile;
 use twinsite_model::spec::CertificateSpec;
-use twinsite_tests::{CommandOutput, SocketIo, TestCluster, program, run_command, skip};
+use twinsite_tests::{CommandOutput, SocketIo, TestCluster, owner, program, run_command, skip, wait_until};
 
 /// Timeout for any response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -63,6 +63,12 @@ impl Service {
             lab: None,
         })
         .await;
+        // If an instance at `sbg` starts first, the address begins there, and the nodes prefer that site's upstreams.
+        let status = lab.wait("an owner", RESPONSE_TIMEOUT, |status| owner(status).is_some());
+        if owner(&status).as_deref() != Some("gra-1") {
+            wait_until("a standby at gra", RESPONSE_TIMEOUT, || lab.is_ready_for_moves());
+            lab.ask(&["switchover", "--to", "gra"]).assert_success();
+        }
 
         let places = lab.cluster.layout().instances.iter().cloned();
         let upstreams: Vec<_> = upstreams.iter().copied().zip(places).collect();
