@@ -7,11 +7,12 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
+use twinsite_api::{Client, ClientOptions};
 use twinsite_drill::process_name::ProcessName;
 use twinsite_drill::scenario::topology::StoreChoice;
 use twinsite_lab::layout::NodeLayout;
 use twinsite_pki::CertificateAuthority;
-use twinsite_tests::{TestCluster, all_are_reporting, is_reporting, owner, retry, skip};
+use twinsite_tests::{TestCluster, all_are_reporting, is_reporting, owner, retry, skip, time_limit};
 
 /// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(20);
@@ -245,8 +246,13 @@ async fn recovery_needs_a_lost_quorum_and_raises_the_generation() {
     // Readers retry at different times, so that some read just after the election.
     let mut readers = tokio::task::JoinSet::new();
     lab.cluster.start_process(&TestCluster::node(&survivor.name)).unwrap();
+    // The timeout of a read includes the node's start and the election.
+    let options = ClientOptions {
+        timeout: time_limit(SOON),
+        ..ClientOptions::new(vec![layout.api(&survivor)], lab.tls(), lab.domain())
+    };
     for _ in 0..100 {
-        let client = lab.client(std::slice::from_ref(&survivor));
+        let client = Client::new(options.clone()).unwrap();
         readers.spawn(async move { client.state().await.unwrap().state.unwrap().generation });
         tokio::time::sleep(Duration::from_millis(3)).await;
     }
