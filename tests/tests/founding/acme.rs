@@ -130,10 +130,10 @@ fn any_quorum_gets_a_certificate_and_a_withdrawn_node_gets_nothing() {
     assert_eq!((keys(withdrawn), has_entry(withdrawn), lab.authority.front().accounts), (known, false, 1));
 
     lab.hosts.run(DESK, "sed '/^endpoints/s/,.*/]/' meet/people/ada/client.toml > meet/people/ada/one.toml");
-    wait_until("the withdrawn node names the cause", SOON, || {
+    retry("the withdrawn node names the cause", SOON, || {
         let status = lab.hosts.shell(DESK, "twinsite status --client meet/people/ada/one.toml");
-        String::from_utf8_lossy(&[status.stdout, status.stderr].concat())
-            .contains("certificate was withdrawn")
+        let text = String::from_utf8_lossy(&[status.stdout, status.stderr].concat()).into_owned();
+        if text.contains("certificate was withdrawn") { Ok(()) } else { Err(text) }
     });
 
     // Ada's client file has not heard of the withdrawal, and its first endpoint is that host.

@@ -26,14 +26,26 @@ exec unshare --mount sh -c "mount --bind $HOSTS/$2/etc/twinsite /etc/twinsite &&
 "#;
 
 /// Stub of `systemctl` that runs the `ExecStart` and `ExecReload` lines of the units in `deploy/systemd`.
+///
+/// Like systemd, it restarts a node that its guardian has killed. A short stall of the machine at the end of a
+/// lease is enough for that. A process that a test has killed stays down.
 const SYSTEMCTL: &str = r#"#!/bin/sh
 stop() {
   for unit in ${*:-twinsite-node twinsite-guardian}; do
     kill "$(cat /run/twinsite/$unit.pid)" && flock /run/twinsite/$unit.pid true || exit 1
   done
 }
+kills() { grep -s 'killing it' /var/lib/twinsite/twinsite-guardian.log | wc -l; }
+supervise() {
+  while :; do
+    before=$(kills)
+    flock /run/twinsite/$1.pid sh -c "echo \$\$ >/run/twinsite/$1.pid; exec twinsite $2"
+    [ "$1 $?" = "twinsite-node 137" ] && sleep 1 && [ $(kills) -gt $before ] || exit
+  done
+}
 case "$1 $2" in
 "enable --now") shift 2 ;;
+"supervise "*) supervise "$2" "$3" ;;
 "restart twinsite-guardian") [ $# = 2 ] && stop twinsite-guardian || stop; shift ;;
 "stop "*) stop; exit ;;
 "kill --signal=KILL") exec kill -KILL "$(cat /run/twinsite/$3.pid)" ;;
@@ -45,8 +57,7 @@ esac
 for unit in "$@"; do
   start=$(sed -n 's/^ExecStart=[^ ]*twinsite //p' "$UNITS/$unit.service")
   [ -n "$start" ] || exit 5
-  setsid flock /run/twinsite/$unit.pid sh -c "echo \$\$ >/run/twinsite/$unit.pid; exec twinsite $start" \
-    >"/var/lib/twinsite/$unit.log" 2>&1 &
+  setsid "$0" supervise $unit "$start" >"/var/lib/twinsite/$unit.log" 2>&1 &
 done
 "#;
 
