@@ -2,6 +2,7 @@
 //! program changes it slowly, like a provider.
 
 use super::exec_provider::ExecProvider;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -9,9 +10,9 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, sleep};
-use std::time::Duration;
-use twinsite_model::ClusterSpec;
+use std::time::{Duration, Instant};
 use twinsite_model::spec::{self, ProviderKind, ServerName};
+use twinsite_model::{ClusterSpec, Timing};
 use twinsite_tests::{PersistentLab, in_namespace, lab_is_possible, profile};
 
 const ADDRESS: &str = "198.51.100.7";
@@ -88,6 +89,22 @@ fn add_address(lab: &PersistentLab) -> ClusterSpec {
     spec
 }
 
+/// Stops a node's process again and again for this time, each time for longer than the slack.
+fn stall(lab: &PersistentLab, node: &str, time: Duration) {
+    let status = lab.control("status", &["--json"]).assert_success().json();
+    let hosts = status["hosts"].as_array().unwrap();
+    let mut processes = hosts.iter().flat_map(|host| host["processes"].as_array().unwrap());
+    let pid = processes.find(|process| process["name"] == node).unwrap()["pid"].as_i64().unwrap();
+    let pid = Pid::from_raw(pid.try_into().unwrap()).unwrap();
+    let (slack, end) = (Timing::of(profile()).slack, Instant::now() + time);
+    while Instant::now() < end {
+        for (signal, pause) in [(Signal::STOP, 2 * slack), (Signal::CONT, slack / 2)] {
+            kill_process(pid, signal).unwrap();
+            sleep(pause);
+        }
+    }
+}
+
 fn owner(ip: &Value) -> &str {
     ip["owner"]["node"].as_str().unwrap_or_default()
 }
@@ -143,11 +160,16 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
     assert!(silent <= 1, "only what was under way at that moment is lost: {silent}");
 
     // Without a quorum, the owner serves old and new clients long after its lease has expired.
+    // It does so even if its machine stalls at the expiry. Only the holder of a leased address is killed for that.
+    if lab.owner() != first {
+        lab.ask(&["switchover", "--ip", spec.floating_ips[0].name.as_str(), "--to", &first]).assert_success();
+    }
     let client = Client::start(&lab);
     for node in [first.as_str(), "wit-1"] {
         lab.done("freeze", &[node]);
     }
-    sleep(twinsite_model::Timing::of(profile()).lease + Duration::from_secs(5));
+    stall(&lab, &other, Timing::of(profile()).lease + Duration::from_secs(1));
+    sleep(Duration::from_secs(4));
     assert_eq!(client.end(), (vec![other.clone()], 0));
     for node in [first.as_str(), "wit-1"] {
         // The holder of the lab's own floating IP has been killed by its guardian.

@@ -105,6 +105,15 @@ impl FakeClockCluster {
         self.processes.retain(|(known, _)| !known.starts_with(name));
     }
 
+    /// Starts a node again if its process has ended, as systemd does.
+    fn restart_if_ended(&mut self, name: &str) {
+        let mut processes = self.processes.iter_mut().filter(|(known, _)| known == name);
+        if processes.any(|(_, process)| process.try_wait().unwrap().is_some()) {
+            self.kill_node(name);
+            self.start_node(name);
+        }
+    }
+
     fn ask(&self, arguments: &[&str]) -> CommandOutput {
         let client = self.path("meet/people/admin/client.toml").display().to_string();
         run_command(self.command(&[arguments, &["--client", &client]].concat()))
@@ -203,9 +212,11 @@ fn a_cluster_outlives_its_certificates_and_its_authority() {
     // A node without peers checks its own certificate: the renewed one, not the expired file.
     years.kill_node("sbg-1");
     years.kill_node("wit-1");
-    let ready = || http_get((years.layout.nodes[0].ip, METRICS_PORT).into(), "/ready").unwrap_or_default();
     retry("the right cause", SOON, || {
-        Some(ready()).filter(|page| !page.contains("no other node is reached")).map_or(Ok(()), Err)
+        // The guardian kills an owner that stalls at the end of its lease.
+        years.restart_if_ended("gra-1");
+        let page = http_get((years.layout.nodes[0].ip, METRICS_PORT).into(), "/ready").unwrap_or_default();
+        if page.contains("no other node is reached") { Ok(()) } else { Err(page) }
     });
 
     // Without a renewal, both sides report the problem.

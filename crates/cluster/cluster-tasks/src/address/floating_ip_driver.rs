@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot, watch};
 use twinsite_controller::LeaseStopReason;
-use twinsite_floating_ip::{AddressProvider, AddressProviderError, Observation, ProviderFuture};
+use twinsite_floating_ip::{AddressProvider, AddressProviderError, Fencing, Observation, ProviderFuture};
 use twinsite_guardian::{GuardianError, HeldAddress};
 use twinsite_model::{BootTime, DisabledRule, DisabledRules, FloatingIpName, InterfaceName, Timing, Token};
 
@@ -355,7 +355,7 @@ impl Worker {
     fn notify_guardian(&self, token: Token, until: BootTime) -> Result<(), GuardianError> {
         let (addresses, interface) = (self.ports.to_be_free.clone(), self.tools.interface.clone());
         let holding = HeldAddress { ip: self.ip.clone(), addresses, interface, token };
-        let slack = self.timing.borrow().slack;
+        let (until, slack) = guardian_deadline(self.tools.provider.fencing(), until, &self.timing.borrow());
         self.tools.guard.holding(holding, until, slack)
     }
 
@@ -410,6 +410,18 @@ impl Worker {
     }
 }
 
+/// Returns the deadline and the slack by which the guardian judges the holder of a lease that ends at `until`.
+///
+/// The guardian kills a holder one slack before the deadline, if it has been silent for half a slack.
+/// The owner of a routed address keeps serving after its lease, so a kill for a short stall would only cause an outage.
+/// Its slack is therefore a whole lease. If it hangs, it is killed at the same time as any other holder.
+fn guardian_deadline(fencing: Fencing, until: BootTime, timing: &Timing) -> (BootTime, Duration) {
+    match fencing {
+        Fencing::KernelDeadline | Fencing::ExclusiveByGuardian => (until, timing.slack),
+        Fencing::RoutedToOne => (until + timing.lease - timing.slack, timing.lease),
+    }
+}
+
 /// Reason why a granted address is not held.
 #[derive(Debug, thiserror::Error)]
 enum HoldError {
@@ -429,6 +441,17 @@ mod tests {
 
     fn until(millis: u64) -> BootTime {
         BootTime(Duration::from_millis(millis))
+    }
+
+    #[test]
+    fn only_a_routed_address_gets_more_slack_and_no_hang_lasts_longer() {
+        let timing = Timing::of(twinsite_model::Profile::Wan);
+        let of = |fencing| guardian_deadline(fencing, until(10_000), &timing);
+        for fencing in [Fencing::KernelDeadline, Fencing::ExclusiveByGuardian] {
+            assert_eq!(of(fencing), (until(10_000), Duration::from_millis(100)));
+        }
+        let (deadline, slack) = of(Fencing::RoutedToOne);
+        assert_eq!((deadline - slack, slack), (until(9_900), Duration::from_secs(3)));
     }
 
     /// Only the latest grant is queued while the worker is busy, and a stop cancels it.
