@@ -1,8 +1,10 @@
 //! A cluster's certificates over the years: all clocks are advanced, and the cluster folder renews the
 //! certificates in time.
 
+use rustix::process::Signal;
 use serde_json::Value;
 use std::fs;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -105,10 +107,11 @@ impl FakeClockCluster {
         self.processes.retain(|(known, _)| !known.starts_with(name));
     }
 
-    /// Starts a node again if its process has ended, as systemd does.
-    fn restart_if_ended(&mut self, name: &str) {
+    /// Starts a node again after SIGKILL, as systemd does. A node that has crashed stays down.
+    fn restart_if_killed(&mut self, name: &str) {
         let mut processes = self.processes.iter_mut().filter(|(known, _)| known == name);
-        if processes.any(|(_, process)| process.try_wait().unwrap().is_some()) {
+        let exit = processes.find_map(|(_, process)| process.try_wait().unwrap());
+        if exit.is_some_and(|exit| exit.signal() == Some(Signal::KILL.as_raw())) {
             self.kill_node(name);
             self.start_node(name);
         }
@@ -214,7 +217,7 @@ fn a_cluster_outlives_its_certificates_and_its_authority() {
     years.kill_node("wit-1");
     retry("the right cause", SOON, || {
         // The guardian kills an owner that stalls at the end of its lease.
-        years.restart_if_ended("gra-1");
+        years.restart_if_killed("gra-1");
         let page = http_get((years.layout.nodes[0].ip, METRICS_PORT).into(), "/ready").unwrap_or_default();
         if page.contains("no other node is reached") { Ok(()) } else { Err(page) }
     });
