@@ -17,7 +17,7 @@ use crate::moves::next::NextAction;
 use crate::operator::OperatorRefusal;
 use crate::report::{EndpointView, RedisRole, RedisServerView};
 use copies::best;
-use servers::{COUNTS_WITHIN, follows_closely, is_at_owner, server, servers};
+use servers::{COUNTS_WITHIN, all_hosts_report, follows_closely, is_at_owner, server, servers};
 use std::time::Duration;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
@@ -72,7 +72,7 @@ pub(crate) fn switch_command(
 }
 
 /// Returns whether an operator's request for another primary would change the state. Fails if the current
-/// primary is healthy and the target is not a linked replica. Without a primary, any server is accepted.
+/// primary is healthy and the target is not a linked replica with a working disk. Without a primary, any server is accepted.
 fn may_switch(view: &View<'_>, to: NodeId) -> Result<bool, OperatorRefusal> {
     let (Some(_), Some(primary)) = (view.spec.redis_server(to), view.state.redis.usable()) else {
         return Ok(true); // The model validates the command.
@@ -83,8 +83,10 @@ fn may_switch(view: &View<'_>, to: NodeId) -> Result<bool, OperatorRefusal> {
     if primary.node == to {
         return Ok(false);
     }
-    let why = match server(view, to).map(|server| server.part) {
-        Some(RedisRole::Replica { linked: true }) => return Ok(true),
+    let why = match server(view, to).map(|server| (server.part, server.condition.disk_failing)) {
+        // Such a primary would reject all writes, and also the replica that could replace it.
+        Some((_, Some(_))) => "it cannot write to its disk",
+        Some((RedisRole::Replica { linked: true }, None)) => return Ok(true),
         Some(_) => "it does not replicate from the current primary",
         None => "it does not respond",
     };
@@ -260,6 +262,10 @@ fn fence(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
 }
 
 fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAction {
+    // A leader that was elected during the switch must not mistake a late report for a lost server.
+    if !view.settled() && !all_hosts_report(view) {
+        return NextAction::wait(Some(view.settled_at()), "everybody to be heard");
+    }
     let after = Some(last.token);
     if let Some(to) = switch.to.filter(|to| *to != last.node)
         && let Some(target) = server(view, to)

@@ -18,6 +18,12 @@ pub(super) fn servers<'v>(view: &'v View<'_>) -> impl Iterator<Item = (NodeId, R
     view.spec.nodes.iter().filter_map(|node| Some((node.id, server(view, node.id)?)))
 }
 
+/// Whether every node that has a server has a fresh report.
+pub(super) fn all_hosts_report(view: &View<'_>) -> bool {
+    let mut hosts = view.spec.nodes.iter().filter(|node| view.spec.redis_server(node.id).is_some());
+    hosts.all(|node| view.fresh_report(node.id).is_some())
+}
+
 /// Whether a node is at the site of the first floating IP's owner, where the meetings are.
 pub(super) fn is_at_owner(view: &View<'_>, node: NodeId) -> bool {
     let owner = view.spec.floating_ips.first().and_then(|ip| view.owner(&ip.name));

@@ -3,13 +3,13 @@
 mod copies;
 mod impaired;
 
-use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, move_request};
+use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, move_request};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_controller::report::{RedisAccess, RedisAccessFailure, RedisCondition, RedisProgress};
 use twinsite_controller::{
-    Alarm, EndpointView, NoMoveReason, Notice, OperatorAction, OperatorAnswer, RedisRole, RedisServerView,
-    RedisView,
+    Alarm, EndpointView, Input, NoMoveReason, Notice, OperatorAction, OperatorAnswer, RedisRole,
+    RedisServerView, RedisView,
 };
 use twinsite_model::spec::{Failback, HumanDuration, RedisServerSpec};
 use twinsite_model::{
@@ -336,6 +336,48 @@ fn a_failed_switch_returns_to_the_old_primary() {
     assert_eq!(primary(&cluster), Some((GRA_1, Token::new(1, 2))));
 }
 
+/// Returns a cluster whose leader changed after the fence of a planned switch to `SBG_1`.
+fn elected_during_a_switch() -> Cluster {
+    let mut cluster = managed();
+    cluster.request(OperatorAction::SwitchRedis { to: SBG_1, why: "asked by anna".to_owned() }).unwrap();
+    while !cluster.core.state.redis.switch.as_ref().unwrap().fenced {
+        for node in [GRA_1, SBG_1, GRA_2, SBG_2] {
+            send_report(&mut cluster, node);
+        }
+    }
+    cluster.elect();
+    cluster
+}
+
+fn send_report(cluster: &mut Cluster, node: NodeId) {
+    let report = cluster.report(node);
+    cluster.send(Input::Report(Box::new(report)));
+}
+
+#[test]
+fn a_new_leader_completes_a_switch_without_loss_in_any_order_of_reports() {
+    for first in [SBG_1, GRA_1] {
+        let mut cluster = elected_during_a_switch();
+        send_report(&mut cluster, first);
+        cluster.send(Input::Tick);
+        let took = cluster.run_until("the end of it", |cluster| primary(cluster).is_some());
+        let change = cluster.core.state.redis.moves.back().unwrap();
+        assert_eq!((change.to, change.loss), (SBG_1, None), "{first} reported first");
+        assert!(took < permit(&cluster) / 2, "{took:?}");
+    }
+}
+
+#[test]
+fn a_new_leader_ends_a_switch_within_a_lease_if_one_node_is_lost() {
+    for (lost, left) in [(GRA_1, SBG_1), (SBG_1, GRA_1)] {
+        let mut cluster = elected_during_a_switch();
+        cluster.silent.insert(lost);
+        let took = cluster.run_until("the end of it", |cluster| primary(cluster).is_some());
+        assert_eq!(primary(&cluster).unwrap().0, left);
+        assert!(took < cluster.core.state.spec.as_ref().unwrap().timing().lease, "{took:?}");
+    }
+}
+
 #[test]
 fn a_healthy_primary_is_switched_only_to_a_linked_replica() {
     let mut cluster = managed();
@@ -413,7 +455,7 @@ fn the_loss_covers_the_time_that_reports_waited_for_a_frozen_leader() {
     cluster.redis.unlinked = true;
     cluster.now += frozen;
     for report in queued {
-        cluster.send(twinsite_controller::Input::Report(Box::new(report)));
+        cluster.send(Input::Report(Box::new(report)));
     }
     cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
     let loss = cluster.core.state.redis.moves.back().unwrap().loss.unwrap();
@@ -470,8 +512,8 @@ fn open_tunnels_keep_the_address_until_their_upstreams_are_gone() {
 #[test]
 fn the_permit_of_a_removed_node_is_waited_out() {
     let mut cluster = managed();
-    cluster.silent.insert(crate::cluster::SBG_2);
-    cluster.commit(Command::RetireNode { node: crate::cluster::SBG_2 });
+    cluster.silent.insert(SBG_2);
+    cluster.commit(Command::RetireNode { node: SBG_2 });
     cluster.redis.dead.insert(GRA_1);
     let took =
         cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));

@@ -58,6 +58,21 @@ fn a_replica_with_a_full_disk_is_shown_and_never_takes_over() {
     assert_eq!(changes(&cluster), 0);
 }
 
+/// As primary, such a server would reject all writes, and also the replica that could replace it.
+#[test]
+fn a_switch_to_a_replica_with_a_full_disk_is_refused() {
+    let mut cluster = managed();
+    let switch = || OperatorAction::SwitchRedis { to: SBG_1, why: "asked by anna".to_owned() };
+    cluster.redis.full_disks.insert(SBG_1);
+    cluster.run(Duration::from_secs(1));
+    let refusal = cluster.request(switch()).unwrap_err().to_string();
+    assert!(refusal.contains("sbg-1 cannot become primary now: it cannot write to its disk"), "{refusal}");
+    cluster.redis.full_disks.clear();
+    cluster.run(Duration::from_secs(1));
+    cluster.request(switch()).unwrap();
+    cluster.run_until("the replica", |cluster| is_primary(cluster, SBG_1));
+}
+
 #[test]
 fn a_primary_that_still_serves_reads_is_not_replaced_with_loss() {
     let mut cluster = managed();
