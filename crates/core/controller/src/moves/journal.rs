@@ -148,6 +148,9 @@ impl Journal<'_> {
         self.settle(Step::Announce, Some(Step::Verify), announce_limit(self.view), || {
             match misannounced(self.view).first() {
                 None if !self.view.spec.media.enabled => Ok(String::new()),
+                None if self.view.leader_term.report(self.operation.target).is_none() => {
+                    Err("the target to report to the new leader".to_owned())
+                }
                 None => Ok("every meeting instance that is read back announces what it should".to_owned()),
                 Some(line) => Err(line.clone()),
             }

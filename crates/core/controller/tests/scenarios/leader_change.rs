@@ -4,7 +4,7 @@ mod transfers;
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, ip, move_request};
 use std::time::Duration;
-use twinsite_controller::{ControllerEffect, OperatorAction, ReleaseSource, election_order};
+use twinsite_controller::{AnnouncedView, ControllerEffect, OperatorAction, ReleaseSource, election_order};
 use twinsite_model::spec::{HumanDuration, NodeKind, NodeSpec};
 use twinsite_model::{ClusterSpec, Command, MoveKind, MoveTarget, NodeId, Outcome, Step};
 
@@ -35,6 +35,24 @@ fn a_new_leader_resumes_the_journal_at_the_recorded_step() {
     let again =
         |command: &&Command| matches!(command, Command::BeginOperation { .. } | Command::Assign { .. });
     assert_eq!(cluster.proposed[proposed..].iter().filter(again).count(), 0);
+}
+
+#[test]
+fn a_new_leader_does_not_take_missing_reports_for_a_correct_announcement() {
+    let mut cluster = Cluster::new(|_| {});
+    let (upstream, token) =
+        (crate::cluster::spec().upstreams[0].name.clone(), cluster.owner().unwrap().token);
+    cluster.announced = vec![AnnouncedView { upstream, address: [192, 0, 2, 99].into(), token }];
+    cluster
+        .request(OperatorAction::Move(move_request(MoveKind::Switchover, MoveTarget::Node(SBG_1), &[])))
+        .unwrap();
+    cluster.run_until("the step", |cluster| cluster.step() == Some(Step::Announce));
+    cluster.elect();
+    cluster.run(Duration::from_secs(1));
+    assert_eq!(cluster.step(), Some(Step::Announce));
+    cluster.announced.clear();
+    let took = cluster.run_until("the end", Cluster::is_settled);
+    assert!(took < Duration::from_millis(500), "{took:?}");
 }
 
 #[test]
