@@ -8,22 +8,26 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-/// The product's workspace and the packages that have their own, each with the compiler flags that it needs.
-const MANIFESTS: [(&str, Option<&str>); 3] = [
-    ("Cargo.toml", None),
-    ("crates/tools/models/Cargo.toml", None),
-    ("crates/tools/fuzz/targets/Cargo.toml", Some("--cfg fuzzing")),
+/// With the profile of the tests, clippy, rustdoc and the tests share their macros and the results of build scripts.
+const SHARED_PROFILE: &str = "--profile=quick";
+
+/// The product's workspace and the packages that have their own, each with its profile and its compiler flags.
+const MANIFESTS: [(&str, &str, Option<&str>); 3] = [
+    ("Cargo.toml", SHARED_PROFILE, None),
+    ("crates/tools/models/Cargo.toml", "--profile=dev", None),
+    ("crates/tools/fuzz/targets/Cargo.toml", "--profile=dev", Some("--cfg fuzzing")),
 ];
 
 /// Runs the checks until one fails.
 pub fn run_all() -> Result<(), TaskError> {
-    for (manifest, flags) in MANIFESTS {
+    for (manifest, profile, flags) in MANIFESTS {
         run(&mut cargo(&["fmt", "--all", "--check", "--manifest-path", manifest]))?;
-        let mut clippy = cargo(&["clippy", "--workspace", "--all-targets", "--manifest-path", manifest]);
+        let mut clippy =
+            cargo(&["clippy", "--workspace", "--all-targets", profile, "--manifest-path", manifest]);
         clippy.envs(flags.map(|flags| ("RUSTFLAGS", flags)));
         run(clippy.arg("--target-dir").arg(target()).args(["--", "--deny", "warnings"]))?;
     }
-    let mut doc = cargo(&["doc", "--workspace", "--no-deps", "--lib"]);
+    let mut doc = cargo(&["doc", "--workspace", "--no-deps", "--lib", SHARED_PROFILE]);
     run(doc.env("RUSTDOCFLAGS", "--cfg tokio_unstable --deny warnings"))?;
     check_scripts()?;
     tools::ensure_cargo_tool(CARGO_DENY)?;
