@@ -256,6 +256,27 @@ async fn a_planned_redis_switch_loses_no_write() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_waits_for_the_reports_of_a_distant_target() {
+    let Some(lab) = TestCluster::start_with_managed_redis_and(Profile::Wan).await else { return };
+    let primary = lab.redis_pair();
+    let site = lab.cluster.layout().node(&primary).unwrap().site.clone();
+    let (target, far) = lab
+        .cluster
+        .layout()
+        .managed_servers()
+        .find(|(node, _)| node.site != site)
+        .map(|(node, _)| (node.name.clone(), node.site.clone()))
+        .unwrap();
+    let shape = wan::LinkShape { delay: Duration::from_millis(80), ..wan::LinkShape::default() };
+    lab.cluster.set_link(&far, &site, shape).unwrap();
+    lab.cluster.set_link(&site, &far, shape).unwrap();
+    lab.ask(&["members", "lead", "wit-1"]).assert_success();
+    lab.ask(&["members", "lead", primary.as_str()]).assert_success();
+    lab.ask(&["redis", "switch", target.as_str()]).assert_success();
+    lab.wait_for_other_primary(&primary);
+}
+
 /// Disconnects or reconnects a site.
 fn cut_off(lab: &TestCluster, site: &SiteName, cut: bool) {
     for other in lab.cluster.layout().sites.iter().filter(|other| *other != site) {

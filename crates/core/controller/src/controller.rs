@@ -23,7 +23,7 @@ use crate::lease::manager::{GrantOutcome, LeaseManager, NearFailover};
 use crate::lease::messages::{Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal};
 use crate::moves::{difference, provider_calls};
 use crate::operator::OperatorRefusal;
-use crate::report::{HealthDigest, NodeReport};
+use crate::report::{HealthDigest, NodeReport, report_interval};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_model::{
@@ -243,6 +243,15 @@ impl Controller {
             leads.then(|| all.filter(|node| *node == self.me || view.fresh_report(*node).is_some()).collect())
         })
         .flatten()
+    }
+
+    /// Whether this leader is so new that the first report of a live node may still be on its way.
+    pub fn expects_first_reports(&self, now: BootTime, state: &State) -> bool {
+        self.leader_term.as_ref().is_some_and(|leader_term| {
+            let due = leader_term.elected_at + report_interval(&self.timing) + self.timing.round_trip_max();
+            let mut nodes = state.spec.iter().flat_map(|spec| &spec.nodes);
+            now < due && nodes.any(|node| leader_term.report(node.id).is_none())
+        })
     }
 
     /// Returns the raised alarms. Empty on a follower.

@@ -23,8 +23,7 @@ pub fn redis_impairments(state: &State, reports: &[&NodeReport], node: NodeId) -
     disk.into_iter().chain(exhausted).chain(hosts).chain(low).collect()
 }
 
-pub(crate) const DISK_FAILS: &str =
-    "it cannot write to its disk; free space in its `dir`, and see `journalctl -u redis-server@twinsite`";
+pub(crate) const DISK_FAILS: &str = "it cannot write to its disk; free space in its `dir`, then send it `BGREWRITEAOF`, and see `journalctl -u redis-server@twinsite`";
 const MEMORY_EXHAUSTED: &str =
     "it has reached `maxmemory` and rejects writes; raise `maxmemory` on all servers, or delete keys";
 const MEMORY_LOW: &str =

@@ -112,6 +112,9 @@ impl NodeBackend {
     ) -> Result<OperatorAnswer, ApiError> {
         // Without a quorum, the caller gets a certain refusal instead of an unknown outcome.
         let state = self.confirm_leadership().await?;
+        if matches!(action, OperatorAction::Move(_) | OperatorAction::SwitchRedis { .. }) {
+            self.wait_for_first_reports().await;
+        }
         let request = OperatorRequest {
             by: caller.to_owned(),
             request: mutation.request,
@@ -139,6 +142,21 @@ impl NodeBackend {
             Ok(Err(busy)) => Err(ApiError::new(ErrorReason::Busy, busy.to_string())),
             Ok(Ok(Ok(answer))) => Ok(answer),
             Ok(Ok(Err(refusal))) => Err(self.refused(&refusal)),
+        }
+    }
+
+    /// Waits until a new leader has heard the live nodes. Before that, it would refuse them as targets.
+    async fn wait_for_first_reports(&self) {
+        const POLL_INTERVAL: Duration = Duration::from_millis(10);
+        loop {
+            let state = self.local_state();
+            let look = move |controller: &twinsite_controller::Controller| {
+                controller.expects_first_reports(TokioRuntime::boot_now(), &state)
+            };
+            if self.shared.node.controller_task.inspect(look).await != Ok(true) {
+                return;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -277,6 +295,7 @@ impl ApiBackend for NodeBackend {
         }
         if plan_only || mutation.dry_run {
             let state = self.confirm_leadership().await?;
+            self.wait_for_first_reports().await;
             let looked_at = Arc::clone(&state);
             let look = move |controller: &twinsite_controller::Controller| {
                 controller.plan(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &looked_at, &request)
