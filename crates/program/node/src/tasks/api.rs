@@ -145,7 +145,7 @@ impl NodeBackend {
         }
     }
 
-    /// Waits until a new leader has heard the live nodes. Before that, it would refuse them as targets.
+    /// Waits until a new leader has the reports of the live nodes. Before that, it would refuse them as targets.
     async fn wait_for_first_reports(&self) {
         const POLL_INTERVAL: Duration = Duration::from_millis(10);
         loop {
