@@ -265,6 +265,14 @@ impl AddressProvider for Netlink {
         }
     }
 
+    /// Ends the lease, blocks the address, and takes it off the interface.
+    fn fence(&self, _: Token) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
+        Box::pin(async move {
+            let Some(refresher) = self.started() else { return Ok(()) };
+            refresher.block().await.map_err(|error| self.refused(&error))
+        })
+    }
+
     fn until(&self, token: Token) -> Option<BootTime> {
         let state = self.state();
         let lease = state.lease.as_ref().filter(|lease| lease.token() == token && lease.holds());

@@ -112,6 +112,15 @@ pub trait AddressProvider: Send + Sync {
     /// Stops all sending under this token immediately, regardless of its lease and of operations in progress.
     fn end(&self, token: Token);
 
+    /// Like [`Self::end`], but completes only when this host cannot answer beside another owner, even if the process
+    /// then hangs. Connections may still be open, and the time does not depend on their number.
+    ///
+    /// The default suits a provider whose lock or route excludes a second owner.
+    fn fence(&self, token: Token) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
+        self.end(token);
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// Returns the time until which this node may answer under this token; `None` if it may not.
     fn until(&self, token: Token) -> Option<BootTime>;
 

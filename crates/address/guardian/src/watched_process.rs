@@ -75,7 +75,7 @@ impl WatchedProcess {
         self.held.get(&holding.ip).is_some_and(|held| held.holding == *holding)
     }
 
-    /// Records that an address is held until `until`. For the same token, only a later deadline counts.
+    /// Records that an address is held until `until`. For the same token and connection, only a later deadline counts.
     pub(super) fn holding(&mut self, holding: HeldAddress, until: BootTime, slack: Duration) {
         if let Some(reported) = &mut self.reported {
             reported.insert(holding.ip.clone());
@@ -83,7 +83,9 @@ impl WatchedProcess {
         match self.held.get_mut(&holding.ip) {
             Some(held) if held.holding.token == holding.token => {
                 held.holding.addresses = holding.addresses;
-                held.until = held.until.max(until);
+                // A reconnecting process may have released the address and taken it again, with an earlier deadline.
+                let is_reconnecting = self.reported.is_some();
+                held.until = if is_reconnecting { until } else { held.until.max(until) };
                 held.slack = slack;
             }
             Some(held) if held.holding.token > holding.token => {}
@@ -206,6 +208,18 @@ mod tests {
         assert!(!unheard.must_kill(at(1_999)));
         assert!(unheard.must_kill(at(2_000)), "it hangs, and its addresses may be unknown");
         assert_eq!(unheard.next_check_in(at(1_400)), Some(Duration::from_millis(600)));
+    }
+
+    #[test]
+    fn the_deadline_of_a_reconnecting_process_replaces_a_later_one() {
+        let mut watched = WatchedProcess::default();
+        watched.holding(holding(2), at(3_000), SLACK);
+
+        watched.reconnected();
+        watched.holding(holding(2), at(1_500), SLACK);
+        watched.complete();
+
+        assert!(watched.must_kill(at(1_510)));
     }
 
     #[test]

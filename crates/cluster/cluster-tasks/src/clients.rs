@@ -37,6 +37,8 @@ pub trait ClientConnections: Send + Sync {
         why: LeaseStopReason,
         timeout: Duration,
     ) -> BoxFuture<'a, ()>;
+    /// Returns the number of connections of an address that are not kept.
+    fn open_connections(&self, ip: &FloatingIpName) -> u32;
     /// Whether a kept connection has a running request.
     fn has_kept_requests(&self) -> bool;
     /// Closes all kept connections, and waits until their clients have been told.
@@ -113,6 +115,10 @@ impl<M: NodeRuntime> DataPlane for LeasedDataPlane<M> {
             self.0.connections.close(ip, why, deadline.since(M::boot_now())).await;
         })
     }
+
+    fn open_connections(&self, ip: &FloatingIpName) -> u32 {
+        self.0.connections.open_connections(ip)
+    }
 }
 
 /// The connections of a routed address outlive its lease, and end when the route leaves.
@@ -121,5 +127,9 @@ struct RoutedDataPlane;
 impl DataPlane for RoutedDataPlane {
     fn close<'a>(&'a self, _: &'a FloatingIpName, _: LeaseStopReason, _: Duration) -> ProviderFuture<'a, ()> {
         Box::pin(std::future::ready(()))
+    }
+
+    fn open_connections(&self, _: &FloatingIpName) -> u32 {
+        0
     }
 }

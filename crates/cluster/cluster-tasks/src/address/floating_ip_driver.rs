@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot, watch};
@@ -20,6 +21,10 @@ use twinsite_model::{BootTime, DisabledRule, DisabledRules, FloatingIpName, Inte
 
 /// Retry delay after an incomplete release.
 const RELEASE_AGAIN: Duration = Duration::from_millis(20);
+/// Time in which a fenced holder must close at least one more connection. Otherwise it hangs, and its guardian kills it.
+const CLOSE_STALL_MAX: Duration = Duration::from_secs(2);
+/// Interval at which a fenced holder counts its remaining connections.
+const CLOSE_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Client for the guardian, which kills this process if it hangs while holding an address.
 pub trait GuardianApi: Send + Sync {
@@ -40,6 +45,9 @@ pub trait DataPlane: Send + Sync {
         why: LeaseStopReason,
         timeout: Duration,
     ) -> ProviderFuture<'a, ()>;
+
+    /// Returns the number of connections that [`Self::close`] still has to close.
+    fn open_connections(&self, ip: &FloatingIpName) -> u32;
 }
 
 /// Dependencies of the driver of one address.
@@ -386,19 +394,62 @@ impl Worker {
         }
     }
 
-    async fn stop<M: NodeRuntime>(&mut self, token: Token, why: LeaseStopReason) {
-        self.tools.provider.close().await;
-        tracing::debug!(ip = %self.ip, ?why, "closing connections");
-        self.tools.data_plane.close(&self.ip, why, self.grace_period(M::boot_now(), token)).await;
-        tracing::debug!(ip = %self.ip, "connections are closed");
-        while let Err(error) = self.tools.provider.release().await {
-            tracing::error!(ip = %self.ip, %token, %error, "floating IP release failed; retrying");
-            M::sleep(RELEASE_AGAIN).await;
+    async fn stop<M: NodeRuntime>(&self, token: Token, why: LeaseStopReason) {
+        let mut release = pin!(self.close_and_release::<M>(token, why));
+        tokio::select! {
+            biased;
+            () = self.report_progress_after_lease::<M>() => release.await,
+            () = &mut release => {}
         }
+
         *self.held.lock() = None;
         if let Err(error) = self.tools.guard.released(&self.ip, token) {
             // Harmless: the guardian checks the kernel's list when this process exits and reaches the same result.
             tracing::debug!(%error, "guardian release notification failed");
+        }
+    }
+
+    /// Closes the listeners and the connections, and then releases the address. The time grows with the connections.
+    async fn close_and_release<M: NodeRuntime>(&self, token: Token, why: LeaseStopReason) {
+        self.tools.provider.close().await;
+
+        tracing::debug!(ip = %self.ip, ?why, "closing connections");
+        self.tools.data_plane.close(&self.ip, why, self.grace_period(M::boot_now(), token)).await;
+        tracing::debug!(ip = %self.ip, "connections are closed");
+
+        while let Err(error) = self.tools.provider.release().await {
+            tracing::error!(ip = %self.ip, %token, %error, "floating IP release failed; retrying");
+            M::sleep(RELEASE_AGAIN).await;
+        }
+    }
+
+    /// Fences the address when its lease ends, and then postpones the guardian's kill while connections keep closing.
+    ///
+    /// Only the fence must meet the lease's deadline, and its time does not depend on the connections.
+    /// Returns if there is nothing to fence, or if the fence fails. The guardian's deadline then stands.
+    async fn report_progress_after_lease<M: NodeRuntime>(&self) {
+        let Some(token) = *self.held.lock() else { return };
+        if let Some(lease_end) = self.tools.provider.until(token) {
+            M::sleep(lease_end.since(M::boot_now())).await;
+        }
+
+        if let Err(error) = self.tools.provider.fence(token).await {
+            tracing::error!(ip = %self.ip, %token, %error, "fencing a floating IP failed");
+            return;
+        }
+
+        // The count can also rise once, when a closing listener hands over its queue.
+        let mut last_count = None;
+        loop {
+            let count = Some(self.tools.data_plane.open_connections(&self.ip));
+            if count != last_count
+                && let Err(error) = self.notify_guardian(token, M::boot_now() + CLOSE_STALL_MAX)
+            {
+                tracing::debug!(%error, "guardian progress notification failed");
+            }
+
+            last_count = count;
+            M::sleep(CLOSE_PROGRESS_INTERVAL).await;
         }
     }
 
@@ -414,7 +465,7 @@ impl Worker {
 ///
 /// The guardian kills a holder one slack before the deadline, if it has been silent for half a slack.
 /// The owner of a routed address keeps serving after its lease, so a kill for a short stall would only cause an outage.
-/// Its slack is therefore a whole lease. If it hangs, it is killed at the same time as any other holder.
+/// Its slack is therefore a whole lease. If it is frozen, it is killed at the same time as any other holder.
 fn guardian_deadline(fencing: Fencing, until: BootTime, timing: &Timing) -> (BootTime, Duration) {
     match fencing {
         Fencing::KernelDeadline | Fencing::ExclusiveByGuardian => (until, timing.slack),
@@ -432,53 +483,4 @@ enum HoldError {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn token(epoch: u64) -> Token {
-        Token::new(1, epoch)
-    }
-
-    fn until(millis: u64) -> BootTime {
-        BootTime(Duration::from_millis(millis))
-    }
-
-    #[test]
-    fn only_a_routed_address_gets_more_slack_and_no_hang_lasts_longer() {
-        let timing = Timing::of(twinsite_model::Profile::Wan);
-        let of = |fencing| guardian_deadline(fencing, until(10_000), &timing);
-        for fencing in [Fencing::KernelDeadline, Fencing::ExclusiveByGuardian] {
-            assert_eq!(of(fencing), (until(10_000), Duration::from_millis(100)));
-        }
-        let (deadline, slack) = of(Fencing::RoutedToOne);
-        assert_eq!((deadline - slack, slack), (until(9_900), Duration::from_secs(3)));
-    }
-
-    /// Only the latest grant is queued while the worker is busy, and a stop cancels it.
-    #[test]
-    fn only_the_latest_grant_is_queued() {
-        let orders = CommandQueue::default();
-        for number in 1..=1_000 {
-            orders.hold(token(1), until(number));
-        }
-        let Some(DriverCommand::Hold { until: end, void, .. }) = orders.take() else {
-            panic!("no grant waits")
-        };
-        assert_eq!((end, void), (until(1_000), 0));
-        assert!(orders.take().is_none());
-
-        orders.hold(token(1), until(2_000));
-        let (first, second) = (oneshot::channel(), oneshot::channel());
-        orders.stop(token(1), LeaseStopReason::Involuntary, first.0);
-        orders.stop(token(2), LeaseStopReason::Planned, second.0);
-        orders.hold(token(3), until(3_000));
-        let Some(DriverCommand::Stop(stop)) = orders.take() else { panic!("the stop comes first") };
-        assert_eq!((stop.token, stop.why, stop.done.len()), (token(2), LeaseStopReason::Involuntary, 2));
-        let Some(DriverCommand::Hold { token: granted, void, .. }) = orders.take() else {
-            panic!("no grant waits")
-        };
-        assert_eq!((granted, void), (token(3), 1), "a grant before the stop must not come after it");
-        orders.pending().over = true;
-        assert!(matches!(orders.take(), Some(DriverCommand::End)));
-    }
-}
+mod tests;

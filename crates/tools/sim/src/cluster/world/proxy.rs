@@ -66,6 +66,11 @@ impl ClientConnections for SimProxy {
         ready(()).boxed()
     }
 
+    /// Simulated connections close all together.
+    fn open_connections(&self, _: &FloatingIpName) -> u32 {
+        0
+    }
+
     fn has_kept_requests(&self) -> bool {
         false
     }

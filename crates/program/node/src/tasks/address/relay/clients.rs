@@ -49,7 +49,26 @@ impl ClientConnections for HostRelay {
             LeaseStopReason::Planned => CloseMode::Planned,
             LeaseStopReason::Involuntary => CloseMode::Involuntary,
         };
-        self.proxy.close_floating(ip, mode, timeout).boxed()
+        let close = move || {
+            let proxy = self.proxy.clone();
+            let ip = ip.clone();
+            async move { proxy.close_floating(&ip, mode, timeout).await }.boxed()
+        };
+
+        // Waking every connection would delay the caller's thread, which sends heartbeats and fences other addresses.
+        async move {
+            if let Some(proxy_thread) = self.proxy.runtime_for_listener()
+                && proxy_thread.spawn(close()).await.is_ok()
+            {
+                return;
+            }
+            close().await;
+        }
+        .boxed()
+    }
+
+    fn open_connections(&self, ip: &FloatingIpName) -> u32 {
+        self.proxy.in_flight(ip).connections
     }
 
     fn has_kept_requests(&self) -> bool {
