@@ -266,7 +266,7 @@ impl PathDelivery {
             return None;
         };
         self.record_break(now);
-        (self.has_stopped_with_move, self.fault) = (false, fault.or(self.fault));
+        self.has_stopped_with_move = false;
         Some(Verdict::Broken(fault))
     }
 }

@@ -467,3 +467,30 @@ fn a_client_whose_close_was_lost_is_reset_by_the_next_owner() {
         assert_eq!(*fixture.hosts[1].kernel.reset.lock(), [flow(1).tuple], "flags {flags}, gap {gap}");
     }
 }
+
+/// A client is heard, the address returns to the keeper's host, and no client is heard again.
+/// Returns whether a handover can then bind a new connection.
+fn binds_after_silence(end_connection: impl FnOnce(&mut Fixture)) -> bool {
+    let mut fixture = Fixture::new();
+    fixture.request(ACK);
+    fixture.exchange(0);
+    end_connection(&mut fixture);
+
+    let keeper = &mut fixture.keeper;
+    let (local, _outbox) = keeper.connect(Peer::Local, None);
+    for second in 1..=6 {
+        let status = Some(ForwarderStatus { held: [flow(1).address].into(), ..ForwarderStatus::default() });
+        keeper.receive(local, RelayMessage { status, ..RelayMessage::default() }, at(second), TIMEOUT);
+        keeper.watch(at(second), TIMEOUT);
+    }
+
+    keeper.list(flow(1).address, false, &[Arc::new(FakeSocket(true.into()))], at(6));
+    keeper.bind(flow(1)).is_ok()
+}
+
+#[test]
+fn the_silence_of_ended_connections_does_not_stop_the_next_handover() {
+    assert!(binds_after_silence(|fixture| fixture.reply(FIN, 0)));
+    assert!(binds_after_silence(|fixture| fixture.socket.abort()));
+    assert!(!binds_after_silence(|_| {}), "the silence of an open connection shows a fault");
+}

@@ -48,18 +48,23 @@ impl Keeper {
                 self.report(address, RelayEnd::Owner, true);
             }
             Some(Verdict::Broken(end)) => {
-                // Connections that have ended meanwhile explain the silence.
-                let is_open = self
-                    .flows
-                    .iter()
-                    .any(|(flow, kept)| flow.address == address && kept.state == FlowState::Bound);
-                if let Some(end) = end.filter(|_| is_open) {
+                // Connections that have ended meanwhile explain the silence. A wrong blame would stop the next handover.
+                if let Some(end) = end
+                    && self.has_open_connection(address)
+                    && let Some(path) = self.paths.get_mut(&address)
+                {
+                    path.delivery.fault = Some(end);
                     self.report(address, end, false);
                 }
                 self.abort(|flow| flow.address == address, UNDELIVERED);
             }
             None => {}
         }
+    }
+
+    fn has_open_connection(&self, address: IpAddr) -> bool {
+        let mut own = self.flows.iter().filter(|(flow, _)| flow.address == address);
+        own.any(|(_, kept)| kept.state == FlowState::Bound && kept.socket.is_open())
     }
 
     /// Asks some clients for a sign of life, so that a silence after the move is evidence.
