@@ -1440,7 +1440,8 @@ pub struct ClusterHealth {
     pub term: u64,
     #[prost(message, repeated, tag = "7")]
     pub members: ::prost::alloc::vec::Vec<Member>,
-    /// Number of further voters that may fail without loss of the quorum. Only the leader sets it.
+    /// Number of further voters that may fail without loss of the quorum. Only the leader sets it,
+    /// and a new leader first waits for the voters' reports.
     #[prost(uint32, optional, tag = "8")]
     pub tolerated_failures: ::core::option::Option<u32>,
     /// The nodes' observations of the floating IPs. Only the leader sets them.
@@ -1589,7 +1590,8 @@ pub struct Member {
     pub votes: bool,
     #[prost(bool, tag = "5")]
     pub leads: bool,
-    /// Whether the leader receives the member's reports. Only the leader sets it.
+    /// Whether the leader receives the member's reports. Only the leader sets it,
+    /// and a new leader leaves it unset while the first report may still arrive.
     #[prost(bool, optional, tag = "6")]
     pub heard: ::core::option::Option<bool>,
     /// The last log index that the member is known to have. Only the leader sets it.
@@ -1837,7 +1839,7 @@ pub struct OwnerExplanation {
     /// Time since the leader's last lease grant to the owner, in milliseconds; unset if there was none in this term.
     #[prost(uint64, optional, tag = "5")]
     pub last_grant_age_ms: ::core::option::Option<u64>,
-    /// Whether the owner's reports are fresh.
+    /// Whether the owner's reports are fresh, or its first report to a new leader may still arrive.
     #[prost(bool, tag = "6")]
     pub heard: bool,
 }

@@ -7,6 +7,7 @@
 use crate::duties::drills;
 use crate::duties::leadership::TransferPlanner;
 use crate::evidence::clock::ClusterClock;
+use crate::evidence::contact::Contacts;
 use crate::evidence::grade::Outside;
 use crate::evidence::index::Index;
 use crate::evidence::leader_term::{LeaderTerm, ReportChange};
@@ -18,12 +19,13 @@ use crate::feedback::headline::{self, Summary};
 use crate::feedback::notice::Alarm;
 use crate::feedback::notice::Notice;
 use crate::feedback::plan::{self, Plan};
+use crate::held_requests::HeldRequest;
 use crate::input::{CallId, ControllerEffect, Input, ProposalId, QuorumRoundError, RoundId};
 use crate::lease::manager::{GrantOutcome, LeaseManager, NearFailover};
 use crate::lease::messages::{Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal};
 use crate::moves::{difference, provider_calls};
 use crate::operator::OperatorRefusal;
-use crate::report::{HealthDigest, NodeReport, report_interval};
+use crate::report::{HealthDigest, NodeReport};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_model::{
@@ -49,6 +51,8 @@ pub struct Controller {
     pub(crate) transfer_planner: TransferPlanner,
     /// The last leader's alarms. They stand until this leader has evaluated the conditions itself.
     pub(crate) inherited_alarms: BTreeMap<&'static str, u32>,
+    /// The requests that wait for first reports, the oldest first.
+    pub(crate) held_requests: Vec<HeldRequest>,
 }
 
 /// Scope of the re-evaluation after an input.
@@ -89,6 +93,7 @@ impl Controller {
             rounds: 0,
             transfer_planner: TransferPlanner::default(),
             inherited_alarms: BTreeMap::new(),
+            held_requests: Vec::new(),
         }
     }
 
@@ -146,6 +151,8 @@ impl Controller {
             affected = affected.union(self.apply_input(now, wall, state, input, &mut effects));
         }
         self.correct_clock(now, own_wall, state, &mut effects);
+        // An automatic decision that has waited for the same reports must not overtake an operator.
+        self.resume_held_requests(now, wall, state, &mut effects);
         self.decide(now, wall, state, &affected, &mut effects);
         effects
     }
@@ -167,7 +174,9 @@ impl Controller {
 
     /// Returns the deadline for the next [`Input::Tick`], unless another input comes first.
     pub fn next_wake(&self, _now: BootTime, _state: &State) -> Option<BootTime> {
-        self.leader_term.as_ref()?.wake
+        let evaluation = self.leader_term.as_ref()?.wake;
+        let deadlines = self.held_requests.iter().map(|held| held.deadline);
+        deadlines.chain(evaluation).min()
     }
 
     /// Explains the current state of an address. Returns `None` for an unknown address.
@@ -236,22 +245,13 @@ impl Controller {
         self.leading.map(|(term, _)| term)
     }
 
-    /// Returns the nodes with a fresh report, including this leader. Returns `None` on a follower.
-    pub fn live_nodes(&self, now: BootTime, wall: WallTime, state: &State) -> Option<BTreeSet<NodeId>> {
+    /// Returns the contact with each node of the specification. Returns `None` on a follower.
+    pub fn contacts(&self, now: BootTime, wall: WallTime, state: &State) -> Option<Contacts> {
         self.with_view(now, wall, state, |view, leads| {
-            let all = view.spec.nodes.iter().map(|node| node.id);
-            leads.then(|| all.filter(|node| *node == self.me || view.fresh_report(*node).is_some()).collect())
-        })
-        .flatten()
-    }
-
-    /// Whether this leader is so new that the first report of a live node may still be on its way.
-    pub fn expects_first_reports(&self, now: BootTime, state: &State) -> bool {
-        self.leader_term.as_ref().is_some_and(|leader_term| {
-            let due = leader_term.elected_at + report_interval(&self.timing) + self.timing.round_trip_max();
-            let mut nodes = state.spec.iter().flat_map(|spec| &spec.nodes);
-            now < due && nodes.any(|node| leader_term.report(node.id).is_none())
-        })
+            let nodes = view.spec.nodes.iter();
+            let contacts = nodes.map(|node| (node.id, view.contact(node.id).map(NodeReport::clone)));
+            leads.then(|| contacts.collect())
+        })?
     }
 
     /// Returns the raised alarms. Empty on a follower.
@@ -279,14 +279,10 @@ impl Controller {
         HealthDigest { unreached: leader_term.unreached.clone(), alarms }
     }
 
-    /// Returns the latest report of every node whose report is fresh. Empty on a follower.
+    /// Returns the reports of the nodes that are heard. Nothing follows from a missing report: see [`Self::contacts`].
     pub fn reports(&self, now: BootTime, wall: WallTime, state: &State) -> Vec<NodeReport> {
-        let heard = self.with_view(now, wall, state, |view, _| {
-            let known =
-                view.leader_term.reports().filter_map(|(_, report)| view.fresh_report(report.node).cloned());
-            known.collect()
-        });
-        heard.unwrap_or_default()
+        self.with_view(now, wall, state, |view, _| view.heard_reports().cloned().collect())
+            .unwrap_or_default()
     }
 
     /// The newest probe results for each upstream. Empty on a follower.
@@ -355,6 +351,8 @@ impl Controller {
 
     /// Ends the leader's term state and rejects all waiting callers, so that they retry elsewhere.
     fn end_leader_term(&mut self, effects: &mut Vec<ControllerEffect>) {
+        self.refuse_held_requests(effects);
+
         let Some(mut leader_term) = self.leader_term.take() else { return };
         grant(leader_term.lease_manager.end(), &self.timing, effects);
         let waiting = leader_term.waiting_calls();
@@ -396,7 +394,7 @@ impl Controller {
                 EvaluationScope::Everything
             }
             Input::Operator { call, request } => {
-                self.operator(now, wall, state, call, *request, effects);
+                self.try_request(now, wall, state, HeldRequest::new(now, call, *request), effects);
                 EvaluationScope::Nothing
             }
         }

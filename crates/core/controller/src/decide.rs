@@ -243,10 +243,8 @@ impl EvaluationPass<'_> {
         let open = view.spec.floating_ips.iter().filter(|ip| view.state.closure(&ip.name).is_none());
         let receivers = open.filter_map(|ip| provider_calls::receiver(&view, ip));
         let observers = view.voting_observers(receivers);
-        let serving = self.spec.nodes.iter().filter(|node| node.kind.serves()).count();
-        if !view.settled() && observers.all.len() < serving {
-            let settled = view.settled_at();
-            self.wake_at(Some(settled));
+        if let Some(until) = view.awaits(view.serving_nodes()) {
+            self.wake_at(Some(until));
             return;
         }
         if !view.leader_term.may_propose(self.now, &Subject::Verdicts) {

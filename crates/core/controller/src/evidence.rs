@@ -1,6 +1,7 @@
 //! The inputs of a decision, and the judgements that follow directly from the nodes' reports.
 
 pub(crate) mod clock;
+pub(crate) mod contact;
 pub(crate) mod grade;
 pub(crate) mod index;
 pub(crate) mod leader_term;

@@ -4,8 +4,8 @@ use crate::moves::rule_result::RuleResult;
 use std::time::Duration;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
-    Command, FloatingIpName, Incarnation, MoveRequest, NodeId, OperationId, Precondition, Refusal, RequestId,
-    Revision, SiteName, UpstreamName,
+    CertificateSerial, Command, FloatingIpName, Incarnation, MoveRequest, NodeId, OperationId, Precondition,
+    Refusal, RequestId, Revision, SiteName, UpstreamName,
 };
 
 /// An operator's request with its metadata.
@@ -52,6 +52,18 @@ pub enum OperatorAction {
     },
     /// Add or change a node of the specification.
     PutNode(NodeSpec),
+    /// Remove a node, unless the cluster would lose its quorum.
+    RemoveNode(NodeId),
+    /// Withdraw a certificate, unless the cluster would lose its quorum.
+    WithdrawCertificate {
+        serial: CertificateSerial,
+        /// The reason for the withdrawal.
+        reason: String,
+        /// Whether the leader uses the certificate now. Its last report may be older than a renewal.
+        is_used_by_leader: bool,
+    },
+    /// Change nothing, and respond when each node is heard or silent. A query that needs all reports sends this first.
+    AwaitReports,
     /// Make another server of the managed Redis primary.
     SwitchRedis {
         /// The node that hosts the new primary.
@@ -176,7 +188,31 @@ pub enum OperatorRefusal {
         node: String,
         why: &'static str,
     },
-    /// The leader has not received all reports yet.
+    /// The node with this name is the only voter.
+    #[error("{0} cannot be removed: it is the last node that votes")]
+    LastVoter(String),
+    /// Too few of the remaining voters are heard.
+    #[error(
+        "{node} cannot be removed: the cluster would lose its quorum. Of the {} voters that remain, {needed} are needed, \
+         and heard are: {}. Not heard: {}; bring them back, or remove them first",
+        .heard.len() + .silent.len(),
+        list_or_none(.heard),
+        list_or_none(.silent)
+    )]
+    RemovalEndsQuorum {
+        node: String,
+        heard: Vec<String>,
+        silent: Vec<String>,
+        /// The size of the remaining voters' quorum.
+        needed: usize,
+    },
+    /// The node with this name uses the certificate, and the quorum needs its vote.
+    #[error(
+        "the certificate of {0} cannot be withdrawn: the quorum needs its vote; `twinsite members remove` the voters \
+         that are not heard, and then {0}"
+    )]
+    WithdrawalEndsQuorum(String),
+    /// The request needs reports that the new leader has not received yet. Clients repeat the request.
     #[error("the leader is new and has not received all reports yet; try again in a moment")]
     LeaderYoung,
     /// The model refused the command.
@@ -221,6 +257,8 @@ impl OperatorRefusal {
             | Self::RulesFailed(_)
             | Self::Unwell(_)
             | Self::RedisNotReady { .. }
+            | Self::RemovalEndsQuorum { .. }
+            | Self::WithdrawalEndsQuorum(_)
             | Self::LeaderYoung
             | Self::NotDone
             | Self::OutcomeUnknown => true,
@@ -233,9 +271,14 @@ impl OperatorRefusal {
             | Self::NotRecovered
             | Self::AttestedNodeHeard(_)
             | Self::NoDrill
+            | Self::LastVoter(_)
             | Self::Refused(_) => false,
         }
     }
+}
+
+fn list_or_none(names: &[String]) -> String {
+    if names.is_empty() { "none".to_owned() } else { names.join(", ") }
 }
 
 fn failing(results: &[RuleResult]) -> String {

@@ -7,7 +7,7 @@ use crate::evidence::view::View;
 use crate::input::{CallId, ControllerEffect, ProposalFailure, ProposalId};
 use crate::moves::{journal, manual_moves};
 use crate::operator::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
-use crate::redis;
+use crate::{quorum_guard, redis};
 use twinsite_model::{
     ApplyResult, BootTime, Command, Format, MoveKind, NodeId, OperationKind, Proposal, Reason, Refusal,
     State, WallTime, apply,
@@ -120,21 +120,21 @@ impl Controller {
         }
     }
 
-    /// Handles an operator request.
+    /// Proposes or answers an operator request, unless it is refused.
     pub(crate) fn operator(
         &mut self,
         now: BootTime,
         wall: WallTime,
         state: &State,
         call: CallId,
-        request: OperatorRequest,
+        request: &OperatorRequest,
         effects: &mut Vec<ControllerEffect>,
-    ) {
-        match self.prepare(now, wall, state, call, &request) {
-            Ok(PreparedRequest::Known(answer)) => {
+    ) -> Result<(), OperatorRefusal> {
+        match self.prepare(now, wall, state, call, request)? {
+            PreparedRequest::Known(answer) => {
                 effects.push(ControllerEffect::AnswerOperator { call, answer: Ok(answer) });
             }
-            Ok(PreparedRequest::Propose(pending, proposal)) => {
+            PreparedRequest::Propose(pending, proposal) => {
                 if let (OperatorAction::Move(wanted), Some(leader_term)) =
                     (&request.action, &mut self.leader_term)
                 {
@@ -142,8 +142,8 @@ impl Controller {
                 }
                 self.submit(*pending, *proposal, effects);
             }
-            Err(refusal) => effects.push(ControllerEffect::AnswerOperator { call, answer: Err(refusal) }),
         }
+        Ok(())
     }
 
     /// Returns the refusal that a request would get now, without proposing it.
@@ -226,6 +226,18 @@ impl Controller {
             OperatorAction::PutNode(node) => match apply::id_in_use(spec, node) {
                 Some(refusal) => Err(refusal.into()),
                 None => plain(Command::PutNode { node: node.clone() }),
+            },
+            OperatorAction::RemoveNode(node) => {
+                quorum_guard::check_removal(&view, self.me, *node)?;
+                plain(Command::RetireNode { node: *node })
+            }
+            OperatorAction::WithdrawCertificate { serial, reason, is_used_by_leader } => {
+                quorum_guard::check_withdrawal(&view, self.me, serial, *is_used_by_leader)?;
+                plain(Command::WithdrawCertificate { serial: serial.clone(), reason: reason.clone() })
+            }
+            OperatorAction::AwaitReports => match view.awaits(&spec.nodes) {
+                Some(_) => Err(OperatorRefusal::LeaderYoung),
+                None => Ok(PreparedRequest::Known(OperatorAnswer::Unchanged { revision: state.revision })),
             },
             OperatorAction::SwitchRedis { to, why } => match redis::switch_command(&view, *to, why)? {
                 Some(command) => plain(Command::Redis(command)),

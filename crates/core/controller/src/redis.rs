@@ -11,13 +11,14 @@ mod servers;
 
 pub(crate) use forecast::obstacle_after_loss_of;
 
+use crate::evidence::contact::Contact;
 use crate::evidence::view::View;
 use crate::feedback::notice::Alarm;
 use crate::moves::next::NextAction;
 use crate::operator::OperatorRefusal;
 use crate::report::{EndpointView, RedisRole, RedisServerView};
 use copies::best;
-use servers::{COUNTS_WITHIN, all_hosts_report, follows_closely, is_at_owner, server, servers};
+use servers::{COUNTS_WITHIN, awaits_hosts, follows_closely, is_at_owner, server, servers};
 use std::time::Duration;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
@@ -57,9 +58,13 @@ pub(crate) fn switch_command(
     to: NodeId,
     why: &str,
 ) -> Result<Option<RedisCommand>, OperatorRefusal> {
+    if awaits_hosts(view).is_some() {
+        return Err(OperatorRefusal::LeaderYoung);
+    }
+
     let redis = &view.state.redis;
     let begin = |why| RedisCommand::Begin { from: redis.token(), to: Some(to), why };
-    let Some(target) = server(view, to).filter(|_| view.settled() && copies::awaited(view).is_some()) else {
+    let Some(target) = server(view, to).filter(|_| copies::awaited(view).is_some()) else {
         return Ok(may_switch(view, to)?.then(|| begin(why.to_owned())));
     };
     Ok(Some(match (&redis.primary, &redis.switch) {
@@ -111,7 +116,7 @@ pub(crate) fn logins_are_unavailable(view: &View<'_>) -> bool {
         // A waiting endpoint proves less here: a move to the primary's site may be the remedy.
         view.state.redis.primary.as_ref().is_some_and(is_gone)
     } else {
-        let mut reports = view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id));
+        let mut reports = view.heard_reports();
         reports.any(|report| report.redis.endpoint_waits)
     };
     is_down && view.spec.redis.serve_stale.is_none()
@@ -166,8 +171,8 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
     let ignores_incarnation = DisabledRules::for_thread().has(DisabledRule::RedisIncarnationIgnored);
     let is_it = |server: &RedisServerView| server.incarnation == primary.incarnation || ignores_incarnation;
     let Some(seen) = server(view, primary.node).filter(is_it) else {
-        if view.fresh_report(primary.node).is_none() && !view.settled() {
-            return NextAction::wait(Some(view.settled_at()), "everybody to be heard");
+        if let Contact::Awaited { until } = view.contact(primary.node) {
+            return NextAction::wait(Some(until), "everybody to be heard");
         }
         // Without a successor the endpoints keep their permits, because the server may still run without its node.
         if !is_automatic || best(view, Some(primary)).is_none() || copies::awaited(view).is_some() {
@@ -182,9 +187,13 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
     if mode != primary.mode {
         return NextAction::propose([Command::Redis(RedisCommand::SetMode { token: primary.token, mode })]);
     }
-    let is_stopping = view.fresh_report(primary.node).is_some_and(|report| report.draining);
+    let is_stopping = view.contact(primary.node).heard().is_some_and(|report| report.draining);
     if let Some(to) = successors(view).next().filter(|_| is_stopping && is_automatic) {
         return begin(primary, Some(to), format!("{} is stopping", view.name(primary.node)));
+    }
+    // Only the owner's report shows whether its host reaches a successor.
+    if let Contact::Awaited { until } = impairment::owner_contact(view) {
+        return NextAction::wait(Some(until), "the owner to be heard");
     }
     if let Some((to, why)) = impairment::takeover(view, primary, seen).filter(|_| is_automatic) {
         return begin(primary, Some(to), why);
@@ -200,7 +209,7 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
 /// Describes in one line how the primary was lost.
 fn lost(view: &View<'_>, primary: &RedisPrimary) -> String {
     let node = view.name(primary.node);
-    match view.fresh_report(primary.node).map(|report| report.redis.server) {
+    match view.contact(primary.node).heard().map(|report| report.redis.server) {
         None => format!("{node} is not heard"),
         Some(None) => format!("the Redis beside {node} does not answer"),
         Some(Some(_)) => format!("the Redis beside {node} was started anew"),
@@ -233,12 +242,12 @@ fn successors<'v>(view: &'v View<'_>) -> impl Iterator<Item = NodeId> + 'v {
     let linked = servers(view).filter(|(_, server)| server.part == RedisRole::Replica { linked: true });
     linked
         .map(|(node, _)| node)
-        .filter(|node| view.fresh_report(*node).is_some_and(|report| !report.draining))
+        .filter(|node| view.contact(*node).heard().is_some_and(|report| !report.draining))
 }
 
 /// Waits until every endpoint has confirmed its stop, or until all permits have expired.
 fn fence(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
-    let may_use = |node: &&NodeSpec| match view.fresh_report(node.id).map(|report| report.redis.endpoint) {
+    let may_use = |node: &&NodeSpec| match view.contact(node.id).heard().map(|report| report.redis.endpoint) {
         Some(EndpointView::Stopped(token)) => token < primary.token,
         Some(EndpointView::InUse) => true,
         // The endpoint of a serving host may get permits from other nodes.
@@ -263,8 +272,8 @@ fn fence(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
 
 fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAction {
     // A leader that was elected during the switch must not mistake a late report for a lost server.
-    if !view.settled() && !all_hosts_report(view) {
-        return NextAction::wait(Some(view.settled_at()), "everybody to be heard");
+    if let Some(until) = awaits_hosts(view) {
+        return NextAction::wait(Some(until), "everybody to be heard");
     }
     let after = Some(last.token);
     if let Some(to) = switch.to.filter(|to| *to != last.node)
@@ -293,8 +302,7 @@ fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAc
     }
     // A solo primary has more data on its disk than any other server, and restarts quickly if its host is alive.
     let limit = view.leader_term.redis_since() + CHANGE_MAX;
-    let may_return =
-        last.mode == RedisMode::Solo && view.fresh_report(last.node).is_some() && view.now < limit;
+    let may_return = last.mode == RedisMode::Solo && view.contact(last.node).is_heard() && view.now < limit;
     match best(view, Some(last)) {
         Some((node, _)) if may_return && node != last.node => {
             NextAction::wait(Some(limit), format!("the Redis beside {} to come back", view.name(last.node)))

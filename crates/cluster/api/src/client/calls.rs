@@ -49,6 +49,25 @@ impl Client {
         call!(self, ClusterServiceClient, get_state, request).await.inspect(|response| self.learn(response))
     }
 
+    /// Returns the members, as soon as a new leader knows which of them are heard.
+    pub async fn judged_members(&self) -> Result<Vec<v1::Member>, ApiError> {
+        let deadline = Instant::now() + self.inner.options.timeout;
+        loop {
+            let health = self.state().await?.health.unwrap_or_default();
+            let is_from_leader = health.leader == Some(health.node);
+            let awaits_reports = is_from_leader && health.members.iter().any(|member| member.heard.is_none());
+            if !awaits_reports {
+                return Ok(health.members);
+            }
+
+            if Instant::now() >= deadline {
+                let problem = twinsite_controller::OperatorRefusal::LeaderYoung.to_string();
+                return Err(ApiError::new(ErrorReason::Unavailable, problem));
+            }
+            tokio::time::sleep(super::ROUND_PAUSE).await;
+        }
+    }
+
     /// Returns each node's local state, however stale, or the error of the call to that node.
     pub async fn local_states(&self) -> Vec<(SocketAddr, Result<v1::GetStateResponse, ApiError>)> {
         self.confirm_members().await;

@@ -16,9 +16,9 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::{Consensus, RaftStatus};
 use twinsite_controller::{
-    CallId, Controller, ControllerEffect, HealthDigest, Input, NodeReport, Notice, OperatorAnswer,
-    OperatorRefusal, OperatorRequest, ProposalFailure, ProposalId, QuorumRoundError, Release, Renewal,
-    RenewalAnswer, RoundId,
+    CallId, Controller, ControllerEffect, HealthDigest, Input, NodeReport, Notice, OperatorAction,
+    OperatorAnswer, OperatorRefusal, OperatorRequest, ProposalFailure, ProposalId, QuorumRoundError, Release,
+    Renewal, RenewalAnswer, RoundId,
 };
 use twinsite_model::{NodeId, Proposal, WallTime};
 
@@ -132,6 +132,28 @@ impl ControllerHandle {
         let (answer, answered) = oneshot::channel();
         self.messages.send(Message::Operator(Box::new(request), answer)).await.map_err(|_| ControllerBusy)?;
         answered.await.map_err(|_| ControllerBusy)
+    }
+
+    /// Runs a read-only query. A query that needs missing reports waits for them, as an operator's request does.
+    pub async fn query<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&Controller) -> Result<T, OperatorRefusal> + Clone + Send + 'static,
+    ) -> Result<Result<T, OperatorRefusal>, ControllerBusy> {
+        let answer = self.inspect(query.clone()).await?;
+        if !matches!(answer, Err(OperatorRefusal::LeaderYoung)) {
+            return Ok(answer);
+        }
+
+        let wait = OperatorRequest {
+            by: String::new(),
+            request: None,
+            expected_revision: None,
+            preconditions: Vec::new(),
+            action: OperatorAction::AwaitReports,
+        };
+        // Even after a wait in vain, the query may have the reports that it needs.
+        drop(self.operator(wait).await?);
+        self.inspect(query).await
     }
 
     /// Returns the node to which each routed address points, according to all reports. Empty while another

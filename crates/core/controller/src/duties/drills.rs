@@ -2,6 +2,7 @@
 //!
 //! Decisions about addresses ignore drills, so a failure during a drill is handled like any other.
 
+use crate::evidence::contact::Contact;
 use crate::evidence::leader_term::Subject;
 use crate::evidence::view::View;
 use crate::feedback::alarms;
@@ -24,7 +25,7 @@ pub(crate) fn forbidden(view: &View<'_>, me: NodeId, timeout: Duration) -> Optio
     if let Some(why) = view.state.drill_block(view.wall(), until(view, timeout)) {
         return Some(Refusal::DrillBlocked(why).into());
     }
-    if !view.settled() {
+    if view.awaits(&view.spec.nodes).is_some() {
         return Some(OperatorRefusal::LeaderYoung);
     }
     let alarms: Vec<_> = alarms::conditions(view, me).iter().map(Alarm::as_str).collect();
@@ -52,10 +53,18 @@ pub(crate) fn wake(view: &View<'_>) -> Option<BootTime> {
 /// the log; an unresponsive one is not waited for.
 pub(crate) fn stop(view: &View<'_>, me: NodeId, reason: &str) -> Result<Command, OperatorRefusal> {
     let drill = view.state.drill.as_ref().ok_or(OperatorRefusal::NoDrill)?;
-    let heard = drill.runner == me || view.fresh_report(drill.runner).is_some();
-    Ok(if heard || !view.settled() {
-        Command::StopDrill { drill: drill.id, reason: reason.to_owned() }
-    } else {
-        Command::EndDrill { drill: drill.id, outcome: DrillOutcome::Abandoned, summary: String::new() }
-    })
+    let notify_runner = Command::StopDrill { drill: drill.id, reason: reason.to_owned() };
+    if drill.runner == me {
+        return Ok(notify_runner);
+    }
+
+    match view.contact(drill.runner) {
+        Contact::Heard(_) => Ok(notify_runner),
+        Contact::Awaited { .. } => Err(OperatorRefusal::LeaderYoung),
+        Contact::Silent => Ok(Command::EndDrill {
+            drill: drill.id,
+            outcome: DrillOutcome::Abandoned,
+            summary: String::new(),
+        }),
+    }
 }

@@ -32,10 +32,24 @@ impl EntranceJudge {
         }
         self.next_judgement = view.now + INTERVAL;
         let before = std::mem::take(&mut self.links);
+        if view.awaits(&view.spec.nodes).is_some() {
+            return Vec::new();
+        }
+
         let mut commands = Vec::new();
-        for ip in view.spec.floating_ips.iter().filter(|ip| view.spec.may_close(ip) && view.settled()) {
+        for ip in view.spec.floating_ips.iter().filter(|ip| view.spec.may_close(ip)) {
             let Some(first) = view.spec.first_entrance(ip) else { continue };
-            let cut = cut_off(view, ip, first);
+            let Some((owner, second)) = reports_of_both(view, ip, first) else {
+                // Silence shows neither a cut nor a working link.
+                let why = view
+                    .state
+                    .closure(&ip.name)
+                    .and_then(|closure| reason_to_open(view, first, closure, None));
+                commands.extend(why.map(|why| Command::OpenEntrance { ip: ip.name.clone(), why }));
+                continue;
+            };
+
+            let cut = cut_off(view, owner, second);
             let known = before.get(&ip.name).filter(|(was_cut, _)| *was_cut == cut.is_some());
             let since = known.map_or(view.now, |(_, since)| *since);
             self.links.insert(ip.name.clone(), (cut.is_some(), since));
@@ -52,10 +66,19 @@ impl EntranceJudge {
     }
 }
 
+/// Returns the reports of the nodes of the first and the second entrance, if both are heard.
+fn reports_of_both<'v>(
+    view: &View<'v>,
+    ip: &FloatingIpSpec,
+    first: &FloatingIpSpec,
+) -> Option<(&'v NodeReport, &'v NodeReport)> {
+    let owner = view.contact(view.owner(&first.name)?.node).heard()?;
+    let second = view.contact(provider_calls::receiver(view, ip)?).heard()?;
+    Some((owner, second))
+}
+
 /// Returns what the node of a second entrance does not reach, although the owner of the first does.
-fn cut_off(view: &View<'_>, ip: &FloatingIpSpec, first: &FloatingIpSpec) -> Option<String> {
-    let owner = view.fresh_report(view.owner(&first.name)?.node)?;
-    let second = view.fresh_report(provider_calls::receiver(view, ip)?)?;
+fn cut_off(view: &View<'_>, owner: &NodeReport, second: &NodeReport) -> Option<String> {
     let site = view.site_of(owner.node).filter(|site| Some(*site) != view.site_of(second.node))?;
     let name = view.name(second.node);
     if reaches_site(view, owner, site) == Some(true) && reaches_site(view, second, site) == Some(false) {

@@ -21,6 +21,10 @@ fn common_format(view: &View<'_>, newest: Format) -> Option<Format> {
     }
     // A running member may have an older program, so it gets the time to report, and to be recorded.
     let mut unrecorded = view.spec.nodes.iter().filter(|node| !view.state.nodes.contains_key(&node.id));
-    let are_absent = unrecorded.all(|node| view.settled() && view.fresh_report(node.id).is_none());
+    let are_absent = unrecorded.all(|node| {
+        let report = view.report_of_any_incarnation(node.id);
+        let will_be_recorded = report.is_some_and(|report| report.format_max >= view.state.format);
+        view.contact(node.id).is_silent() && !will_be_recorded
+    });
     (are_absent && view.state.members_read(common)).then_some(common)
 }

@@ -125,7 +125,7 @@ impl TransferPlanner {
         }
         self.own_fault_since = fault_of(view, me).map(|_| self.own_fault_since.unwrap_or(view.now));
         for voter in view.voters() {
-            let report = view.fresh_report(voter.id);
+            let report = view.contact(voter.id).heard();
             let is_faulty = report.is_some_and(|report| report.leader_fault().is_some());
             if is_faulty {
                 self.faulty_at.insert(voter.id, view.now);
@@ -175,7 +175,7 @@ impl TransferPlanner {
 }
 
 fn fault_of<'a>(view: &View<'a>, node: NodeId) -> Option<(FaultKind, &'a str)> {
-    view.fresh_report(node)?.leader_fault()
+    view.contact(node).heard()?.leader_fault()
 }
 
 /// Whether every owner has a fresh grant, no address is moving, and no difference is being timed. A new
@@ -199,12 +199,12 @@ fn owners_are_healthy(view: &View<'_>) -> bool {
 /// partial partition, a leader that reaches fewer nodes would consider the others dead. A voter with a fault
 /// does not count for that quorum, because it may be unable to store its vote or to accept the connection.
 fn can_lead(view: &View<'_>, me: NodeId, node: NodeId) -> bool {
-    let Some(report) = view.fresh_report(node) else { return false };
+    let Some(report) = view.contact(node).heard() else { return false };
     let hears = |other: NodeId| other == node || report.peers_heard.contains(&other);
     let mut voters = view.voters();
     let of = voters.clone().count();
     let heard = voters.clone().filter(|voter| hears(voter.id) && fault_of(view, voter.id).is_none()).count();
-    let heard_here = |other: &NodeSpec| other.id == me || view.fresh_report(other.id).is_some();
+    let heard_here = |other: &NodeSpec| other.id == me || !view.contact(other.id).is_silent();
     let hears_no_less = voters.all(|voter| !heard_here(voter) || hears(voter.id));
     !report.draining && report.applied >= view.state.revision && heard > of / 2 && hears_no_less
 }

@@ -35,7 +35,7 @@ fn incarnation(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command
 /// Returns the command that records announcements which differ from the state. Several nodes may read an
 /// instance back, before and after a change. A value is therefore recorded only if all of them agree.
 fn announced(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command)> {
-    view.fresh_report(report.node)?;
+    view.contact(report.node).heard()?;
     let differs = |seen: &&AnnouncedView| {
         let known = view.state.announced.get(&seen.upstream);
         known.is_none_or(|known| {
@@ -48,8 +48,7 @@ fn announced(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command)>
     if agreed.is_empty() {
         return None;
     }
-    let reports = view.leader_term.reports().filter_map(|(_, other)| view.fresh_report(other.node));
-    for other in reports.flat_map(|other| &other.announced) {
+    for other in view.heard_reports().flat_map(|other| &other.announced) {
         if agreed.get(&other.upstream).is_some_and(|seen| seen.address != other.address) {
             agreed.remove(&other.upstream);
         }

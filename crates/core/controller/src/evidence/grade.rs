@@ -10,6 +10,7 @@ pub(crate) use finding::{Evidence, Finding, Impact};
 pub(crate) use observer::can_probe;
 pub(crate) use outside::Outside;
 
+use super::contact::Contact;
 use super::site_health;
 use super::view::View;
 use crate::report::{FaultKind, NodeReport, PathFault, PathView};
@@ -53,14 +54,15 @@ pub(crate) fn others<'v>(
     node: NodeId,
 ) -> impl Iterator<Item = NodeId> + 'v {
     let all = view.spec.candidates(ip).map(|candidate| candidate.id);
-    all.filter(move |other| *other != node && view.fresh_report(*other).is_some())
+    all.filter(move |other| *other != node && view.contact(*other).is_heard())
 }
 
 /// Returns all findings about a candidate, the worst first.
 pub(crate) fn findings(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Vec<Finding> {
-    let mut found = match view.fresh_report(node) {
-        Some(report) => own_findings(view, ip, report),
-        None => vec![Finding::unknown("it does not report")],
+    let mut found = match view.contact(node) {
+        Contact::Heard(report) => own_findings(view, ip, report),
+        Contact::Awaited { .. } => vec![Finding::unknown("it has not reported to the new leader yet")],
+        Contact::Silent => vec![Finding::unknown("it does not report")],
     };
     found.retain(|finding| !finding.evidence.is_disabled());
     // The delay for failing probes begins when the carrier is back. A closed entrance refuses them on purpose.
@@ -119,7 +121,7 @@ fn own_path(view: &View<'_>, ip: &FloatingIpSpec, node: NodeId) -> Option<Findin
         GatewaySilent if is_owner => Grade::Dead,
         // A closed network has no route, a probe target can die, and a router may ignore a standby.
         _ if !differs => return None,
-        TargetSilent if view.fresh_report(node).is_some_and(is_exhausted) => return None,
+        TargetSilent if view.contact(node).heard().is_some_and(is_exhausted) => return None,
         NoRoute if is_owner => Grade::Dead,
         NoRoute | GatewaySilent | TargetSilent => Grade::Impaired,
     };

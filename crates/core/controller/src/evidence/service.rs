@@ -1,5 +1,6 @@
 //! Whether the clients of an address are served now. The headline, the record of outages and trials read this.
 
+use super::contact::Contact;
 use super::grade::{self, Impact, Outside};
 use super::view::View;
 use crate::feedback::certificates;
@@ -77,15 +78,17 @@ pub(crate) fn holds(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> bool
 
 /// Judges a routed address by the node that gets its packets. That node serves whether it owns the address or not.
 fn through_provider(view: &View<'_>, ip: &FloatingIpSpec, receiver: NodeId) -> Service {
-    let is_running = view.fresh_report(receiver).is_some();
     let own = grade::findings(view, ip, receiver).into_iter();
     let mut own = own.filter(|it| it.impact == Impact::NotServed && !it.evidence.is_from_observers());
     match (own.next(), responds(view, ip)) {
         (Some(it), _) => Service::Down(Failure::Broken { node: receiver, why: it.why }),
         (None, Some(true)) => Service::Served(view.now),
-        (None, None) if is_running => served_by(view, ip, receiver),
-        (None, None) if !view.settled() => Service::Unknown,
-        (None, _) => Service::Down(Failure::Vacant(Some(receiver))),
+        (None, Some(false)) => Service::Down(Failure::Vacant(Some(receiver))),
+        (None, None) => match view.contact(receiver) {
+            Contact::Heard(_) => served_by(view, ip, receiver),
+            Contact::Awaited { .. } => Service::Unknown,
+            Contact::Silent => Service::Down(Failure::Vacant(Some(receiver))),
+        },
     }
 }
 

@@ -15,7 +15,7 @@ const RECONNECT: Duration = Duration::from_secs(10);
 /// Whether the Redis of the meeting servers is unusable now. A health page behind the session store then fails at every site, one
 /// instance after the other.
 pub(crate) fn is_redis_down(view: &View<'_>) -> bool {
-    let heard = || view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id));
+    let heard = || view.heard_reports();
     // Without endpoints, the meeting servers usually share the Redis of the cluster's own session store.
     let is_store_down = heard().any(|report| matches!(report.store, StoreView::Unreachable { .. }))
         && !heard().any(|report| report.store == StoreView::Reachable);

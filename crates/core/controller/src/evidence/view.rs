@@ -1,5 +1,6 @@
 //! A read-only view of all inputs to a decision.
 
+use super::contact::Contact;
 use super::index::{Index, SiteHealth};
 use super::leader_term::LeaderTerm;
 use super::verdicts::Observers;
@@ -27,23 +28,54 @@ pub(crate) struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    /// Returns the latest report of a node, if it is fresh and comes from the recorded incarnation.
-    pub(crate) fn fresh_report(&self, node: NodeId) -> Option<&'a NodeReport> {
-        let (at, report) = self.leader_term.report(node)?;
-        let fresh = self.now < at + crate::report::report_freshness(self.timing);
-        let incarnation = self.state.nodes.get(&node)?.incarnation;
-        (fresh && incarnation == report.incarnation && !self.has_ended(node)).then_some(report)
+    /// Returns what this leader knows of a node.
+    pub(crate) fn contact(&self, node: NodeId) -> Contact<&'a NodeReport> {
+        if self.has_ended(node) {
+            return Contact::Silent;
+        }
+
+        if let Some(report) = self.report_of_any_incarnation(node)
+            && let Some(recorded) = self.state.nodes.get(&node)
+            && recorded.incarnation == report.incarnation
+        {
+            return Contact::Heard(report);
+        }
+
+        if self.settled() { Contact::Silent } else { Contact::Awaited { until: self.settled_at() } }
+    }
+
+    /// Returns a node's fresh report, even if the state does not have its incarnation yet.
+    pub(crate) fn report_of_any_incarnation(&self, node: NodeId) -> Option<&'a NodeReport> {
+        let (arrived, report) = self.leader_term.report(node)?;
+        let is_fresh = self.now < arrived + crate::report::report_freshness(self.timing);
+        is_fresh.then_some(report)
+    }
+
+    /// Returns the reports of the nodes that are heard. They may be incomplete: see [`Self::awaits`].
+    pub(crate) fn heard_reports(&self) -> impl Iterator<Item = &'a NodeReport> + use<'a> {
+        let view = *self;
+        self.spec.nodes.iter().filter_map(move |node| view.contact(node.id).heard())
+    }
+
+    /// Returns the end of the wait, if the first report of any of these nodes may still arrive.
+    pub(crate) fn awaits<'n>(&self, nodes: impl IntoIterator<Item = &'n NodeSpec>) -> Option<BootTime> {
+        nodes.into_iter().find_map(|node| self.contact(node.id).awaited_until())
+    }
+
+    /// Returns the nodes that serve clients. Only they probe the upstreams.
+    pub(crate) fn serving_nodes(&self) -> impl Iterator<Item = &'a NodeSpec> + use<'a> {
+        self.spec.nodes.iter().filter(|node| node.kind.serves())
     }
 
     /// Returns a node's fresh observations of an address.
     pub(crate) fn observed(&self, node: NodeId, ip: &FloatingIpName) -> Option<&'a FloatingIpView> {
-        self.fresh_report(node)?.floating_ips.get(ip)
+        self.contact(node).heard()?.floating_ips.get(ip)
     }
 
     /// Whether a node reports, but lacks a revision that was committed a lease before its report. Such a node is not
     /// receiving from the leader.
     pub(crate) fn lags(&self, node: NodeId) -> bool {
-        self.fresh_report(node).is_some() && self.leader_term.lags(node, self.timing)
+        self.contact(node).is_heard() && self.leader_term.lags(node, self.timing)
     }
 
     /// Whether the recorded incarnation of a node is known to have exited.
@@ -54,8 +86,8 @@ impl<'a> View<'a> {
 
     /// Returns the serving nodes with a fresh report. Only their votes count.
     pub(crate) fn observers(&self) -> BTreeSet<NodeId> {
-        let serving = self.spec.nodes.iter().filter(|node| node.kind.serves()).map(|node| node.id);
-        serving.filter(|node| self.fresh_report(*node).is_some()).collect()
+        let serving = self.serving_nodes().map(|node| node.id);
+        serving.filter(|node| self.contact(*node).is_heard()).collect()
     }
 
     /// Returns the observers, and those that decide a tie of their votes. These are at the site of all `receivers`, the
@@ -138,6 +170,9 @@ impl<'a> View<'a> {
     }
 
     /// Whether every live node has had time to report since the election.
+    ///
+    /// The alarms and their readers wait for this time, because a node's health votes may need several reports.
+    /// A decision about a node uses [`Self::contact`].
     pub(crate) fn settled(&self) -> bool {
         self.now >= self.settled_at()
     }

@@ -23,7 +23,7 @@ pub(crate) fn delay(view: &View<'_>) -> Duration {
 
 /// Returns the voters with a fresh report, including this node, and those without one.
 pub(crate) fn voters(view: &View<'_>, me: NodeId) -> (Vec<NodeId>, Vec<NodeId>) {
-    view.voters().map(|node| node.id).partition(|node| *node == me || view.fresh_report(*node).is_some())
+    view.voters().map(|node| node.id).partition(|node| *node == me || view.contact(*node).is_heard())
 }
 
 /// Whether a majority of the voters reports. Otherwise the others may have another leader.
@@ -75,8 +75,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
         }
         let obstacle = obstacle(view, ip);
         alarms.extend(obstacle.map(|obstacle| Alarm::NotServed { ip: ip.name.clone(), obstacle }));
-        let seen =
-            view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id)?.floating_ips.get(&ip.name));
+        let seen = view.spec.nodes.iter().filter_map(|node| view.observed(node.id, &ip.name));
         let foreign_hosts = seen.filter_map(|seen| seen.foreign_host);
         alarms.extend(foreign_hosts.map(|hardware| Alarm::AddressConflict { ip: ip.name.clone(), hardware }));
         let unable = provider_calls::unable(view, &ip.name);
@@ -162,7 +161,7 @@ fn probe_warnings(view: &View<'_>) -> impl Iterator<Item = Alarm> {
 
 /// Returns an alarm for each lesser fault that a node reports.
 fn lesser_faults<'v>(view: &'v View<'_>) -> impl Iterator<Item = Alarm> + 'v {
-    let reports = view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id));
+    let reports = view.heard_reports();
     let is_owner = |node| {
         view.spec.first_entrances().any(|ip| view.owner(&ip.name).is_some_and(|owner| owner.node == node))
     };
@@ -177,7 +176,7 @@ fn lesser_faults<'v>(view: &'v View<'_>) -> impl Iterator<Item = Alarm> + 'v {
 
 /// Number of instances that announce an invalid address.
 fn invalid_announcements(view: &View<'_>) -> usize {
-    let reports = view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id));
+    let reports = view.heard_reports();
     let invalid = reports.flat_map(|report| &report.unannounced).filter(|(_, text)| text.is_some());
     let invalid: BTreeSet<_> = invalid.map(|(upstream, _)| upstream).collect();
     invalid.iter().filter_map(|upstream| view.index.expected_announcement(upstream)).count()
@@ -237,7 +236,7 @@ fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {
 fn without_media(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<UpstreamName> {
     let owner_site = view.owner(&ip.name).and_then(|owner| view.site_of(owner.node));
     let far = view.spec.nodes.iter().filter(|node| Some(&node.site) != owner_site);
-    let seen = far.filter_map(|node| view.fresh_report(node.id)?.floating_ips.get(&ip.name)?.media.as_ref());
+    let seen = far.filter_map(|node| view.observed(node.id, &ip.name)?.media.as_ref());
     let lost: BTreeSet<_> = seen.flat_map(|media| media.lost.keys()).collect();
     let serving = |upstream: &&&UpstreamName| view.state.verdict(upstream) != Verdict::Unhealthy;
     lost.iter().filter(serving).map(|upstream| UpstreamName::clone(upstream)).collect()
@@ -256,8 +255,7 @@ fn unverified(view: &View<'_>, ip: &FloatingIpSpec) -> Option<twinsite_model::Op
 fn drifts(view: &View<'_>, ip: &FloatingIpSpec, misannounced: u32) -> Vec<Drift> {
     let Some(owner) = view.owner(&ip.name) else { return Vec::new() };
     let mut drifts = Vec::new();
-    for (_, report) in view.leader_term.reports() {
-        let Some(report) = view.fresh_report(report.node) else { continue };
+    for report in view.heard_reports() {
         let seen = report.floating_ips.get(&ip.name);
         let held = seen.and_then(|seen| seen.held);
         if report.node == owner.node && held != Some(owner.token) {

@@ -26,6 +26,7 @@ pub(crate) fn explain(
 ) -> Option<Explanation> {
     let ip = view.ip(name)?;
     let moving = moving(view, ip);
+    let knows_voters = leads && view.awaits(view.voters()).is_none();
     let tolerated = || {
         let (heard, missing) = alarms::voters(view, me);
         alarms::tolerated(heard.len(), heard.len() + missing.len())
@@ -33,16 +34,16 @@ pub(crate) fn explain(
     Some(Explanation {
         ip: name.clone(),
         by_leader: leads,
-        owner: view.owner(name).map(|owner| explain_owner(view, ip, owner)),
+        owner: view.owner(name).map(|owner| explain_owner(view, leads, ip, owner)),
         quiet: if moving.is_some() { Vec::new() } else { no_move_reasons(view, leads, ip) },
         moving,
         failover: if leads { forecast(view, me, ip) } else { Forecast::Unknown },
         candidates: candidates(view, ip),
-        tolerated_failures: leads.then(tolerated),
+        tolerated_failures: knows_voters.then(tolerated),
     })
 }
 
-fn explain_owner(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> OwnerExplanation {
+fn explain_owner(view: &View<'_>, leads: bool, ip: &FloatingIpSpec, owner: &Owner) -> OwnerExplanation {
     let running = view.operation(&ip.name);
     let mut operations = running.into_iter().chain(view.state.history.iter().rev().map(AsRef::as_ref));
     let made_by =
@@ -61,7 +62,7 @@ fn explain_owner(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> OwnerEx
             .lease_manager
             .last_grant(&ip.name, owner.token)
             .map(|at| view.now.since(at)),
-        heard: view.fresh_report(owner.node).is_some(),
+        heard: leads && !view.contact(owner.node).is_silent(),
     }
 }
 
@@ -127,6 +128,10 @@ fn stays(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
 
 /// Predicts whether the service would survive the loss of the owner's host now.
 pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Forecast {
+    if view.awaits(&view.spec.nodes).is_some() {
+        return Forecast::Unknown;
+    }
+
     let owner = view.owner(&ip.name).map(|owner| owner.node);
     let near = owner.and_then(|owner| view.site_of(owner));
     let ranked = placement::ranked(view, ip, Preference { near, last: owner, ..Preference::default() });
@@ -187,7 +192,8 @@ pub(crate) fn forecast(view: &View<'_>, me: NodeId, ip: &FloatingIpSpec) -> Fore
 /// Returns the reason why the loss of the owner would also be the loss of the quorum.
 fn lost_quorum(view: &View<'_>, me: NodeId, owner: Option<NodeId>) -> Option<String> {
     let (heard, missing) = alarms::voters(view, me);
-    let can_vote = |node: NodeId| !view.fresh_report(node).is_some_and(crate::NodeReport::may_miss_elections);
+    let can_vote =
+        |node: NodeId| !view.contact(node).heard().is_some_and(crate::NodeReport::may_miss_elections);
     let left = heard.iter().filter(|node| Some(**node) != owner && can_vote(**node)).count();
     let voters = heard.len() + missing.len();
     (left <= voters / 2)

@@ -24,7 +24,7 @@ pub struct Explanation {
     pub failover: Forecast,
     /// Every node that may own, and whether it could own the address.
     pub candidates: Vec<CandidateExplanation>,
-    /// Number of further voter failures that the quorum survives. `None` on a follower.
+    /// Number of further voter failures that the quorum survives. `None` on a follower, and while a voter is awaited.
     pub tolerated_failures: Option<u32>,
 }
 
@@ -44,7 +44,7 @@ pub struct OwnerExplanation {
     pub made_by: Option<(OperationId, OperationKind, Reason)>,
     /// Time since this leader last granted its lease. `None` if there was no grant in this term.
     pub last_grant_age: Option<Duration>,
-    /// Whether its reports are fresh.
+    /// Whether its reports are fresh, or its first report may still arrive.
     pub heard: bool,
 }
 
@@ -132,7 +132,7 @@ pub enum Forecast {
         /// The reasons, one per line.
         why: Vec<String>,
     },
-    /// Unknown, because this node is not the leader.
+    /// Unknown, because this node is not the leader, or still awaits first reports.
     Unknown,
 }
 

@@ -64,17 +64,18 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
     let choice = manual_moves::choose(view, ip, request)?;
     let running = view.operation(&ip.name).map(|running| OperatorRefusal::OperationRunning(running.id));
     let owner = view.owner(&ip.name);
-    let load = owner.and_then(|owner| view.fresh_report(owner.node)).map(|report| report.load);
+    let load = owner.and_then(|owner| view.contact(owner.node).heard()).map(|report| report.load);
     let fence = fence(view, ip, choice.kind, request);
     let commit = commit(view);
     let steps = steps(view, ip, choice.kind, &fence, commit);
     let target = choice.target.as_ref().map(|target| target.node);
-    let loads = view.spec.nodes.iter().filter_map(|node| Some((node.id, view.fresh_report(node.id)?.load)));
+    let loads =
+        view.spec.nodes.iter().filter_map(|node| Some((node.id, view.contact(node.id).heard()?.load)));
     let tries_to_keep =
         keeps_connections(choice.kind, manual_moves::reason(request)) && can_keep(view, ip, target);
     let has_failed = |node: &NodeId| {
         tries_to_keep
-            && view.fresh_report(*node).is_some_and(|report| report.faults.contains_key(&FaultKind::Relay))
+            && view.contact(*node).heard().is_some_and(|report| report.faults.contains_key(&FaultKind::Relay))
     };
     let failed_relays: Vec<_> =
         owner.map(|owner| owner.node).into_iter().chain(target).filter(has_failed).collect();
@@ -104,8 +105,9 @@ pub const fn keeps_connections(kind: OperationKind, reason: Reason) -> bool {
 
 /// Whether both nodes relay. Calls reconnect all the same if their media goes to the address and is not forwarded.
 fn can_keep(view: &View<'_>, ip: &FloatingIpSpec, target: Option<NodeId>) -> bool {
-    let relays =
-        |node: Option<NodeId>| node.and_then(|node| view.fresh_report(node)).is_some_and(|it| it.load.relays);
+    let relays = |node: Option<NodeId>| {
+        node.and_then(|node| view.contact(node).heard()).is_some_and(|it| it.load.relays)
+    };
     let announces =
         |upstream: &UpstreamSpec| view.index.expected_announcement(&upstream.name) == Some(ip.address);
     let loses_media = !view.spec.media.forward && view.spec.upstreams.iter().any(announces);
@@ -117,7 +119,7 @@ fn can_keep(view: &View<'_>, ip: &FloatingIpSpec, target: Option<NodeId>) -> boo
 /// the rest of the lease.
 fn outage(view: &View<'_>, ip: &FloatingIpSpec, kind: OperationKind, fence: &MovePlanStep) -> Prediction {
     let responds = view.owner(&ip.name).is_some_and(|owner| {
-        placement::owner_gone(view, ip, owner).is_err() && view.fresh_report(owner.node).is_some()
+        placement::owner_gone(view, ip, owner).is_err() && view.contact(owner.node).is_heard()
     });
     if kind.drains() && responds {
         return prediction::after_release(view, ip, &FailoverStats::of(view.state), MoveTrigger::Planned);
@@ -141,7 +143,7 @@ fn fence(view: &View<'_>, ip: &FloatingIpSpec, kind: OperationKind, request: &Mo
         return step(format!("{name} was attested to be powered off"), Duration::ZERO);
     }
     match placement::owner_gone(view, ip, owner) {
-        Err(_) if view.fresh_report(owner.node).is_some() => {
+        Err(_) if view.contact(owner.node).is_heard() => {
             let what = if kind.drains() { "releases" } else { "can no longer renew, and releases" };
             step(format!("{name} {what} token {}", owner.token), commit(view) + view.timing.slack)
         }
@@ -170,7 +172,7 @@ fn steps(
         vec![step(Step::Decide, "the rules are checked again, and the decision is committed", commit)];
     if kind.drains() {
         let limit = view.spec.policy.drain_timeout.0;
-        let owner = view.owner(&ip.name).and_then(|owner| view.fresh_report(owner.node));
+        let owner = view.owner(&ip.name).and_then(|owner| view.contact(owner.node).heard());
         let mut what = "the owner hands its connections to the relay, or finishes their requests".to_owned();
         if owner.is_some_and(|report| report.load.has_program) {
             what += "; the traffic of its local program is not kept";

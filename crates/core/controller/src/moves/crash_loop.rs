@@ -59,6 +59,6 @@ pub(crate) fn waits_until(
     let runs_another_version =
         |node| view.state.nodes.get(&node).is_some_and(|recorded| recorded.version != fatal);
     let mut missing =
-        view.spec.candidates(ip).filter(|node| node.kind.votes() && view.fresh_report(node.id).is_none());
+        view.spec.candidates(ip).filter(|node| node.kind.votes() && !view.contact(node.id).is_heard());
     (view.now < until && missing.any(|node| runs_another_version(node.id))).then_some(until)
 }

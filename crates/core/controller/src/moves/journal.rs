@@ -14,6 +14,9 @@ use twinsite_model::{
     Reason, SafetyRule, Step, StepResult,
 };
 
+/// What a step waits for after an election.
+const FIRST_REPORTS: &str = "the nodes to report to the new leader";
+
 /// Timeout for the target to report that it holds the address. The move then continues anyway.
 pub(crate) fn observe_limit(view: &View<'_>, routed: bool) -> Duration {
     let held = (2 * view.timing.lease).max(Duration::from_secs(2));
@@ -39,14 +42,20 @@ struct Journal<'a> {
 
 impl Journal<'_> {
     fn before_assignment(&self) -> NextAction {
-        let target = self.target_fit();
+        let target = match self.target_fit() {
+            // The target's grade and its replacement both depend on the other candidates.
+            Fitness::Gone(_) if let Some(until) = self.view.awaits(self.view.spec.candidates(self.ip)) => {
+                Fitness::Unknown { until }
+            }
+            fitness => fitness,
+        };
         if let Fitness::Gone(why) = &target
             && let Some(commands) = self.abort_or_retarget(why)
         {
             return NextAction::propose([commands]);
         }
         match self.operation.current() {
-            Some(Step::Drain) => self.drain(),
+            Some(Step::Drain) => self.drain(&target),
             Some(Step::Fence) => self.fence(&target),
             _ if self.operation.fence.is_none() => NextAction::propose([self.start(Step::Fence)]),
             _ => self.assign(&target),
@@ -79,7 +88,7 @@ impl Journal<'_> {
     }
 
     /// Drain step of a planned move: the old owner finishes its running requests under its lease.
-    fn drain(&self) -> NextAction {
+    fn drain(&self, target: &Fitness) -> NextAction {
         let begin_fence = |result, detail: &str| {
             NextAction::propose([self.finish(Step::Drain, result, detail), self.start(Step::Fence)])
         };
@@ -90,8 +99,13 @@ impl Journal<'_> {
             Ok(gone) => return begin_fence(StepResult::Skipped, &gone.evidence.join("; ")),
             Err(silent_at) => silent_at,
         };
-        let report =
-            self.view.fresh_report(from.node).and_then(|report| report.floating_ips.get(&self.ip.name));
+
+        // Once the owner is fenced, a move to a lost target can no longer be aborted without an outage.
+        if let Fitness::Unknown { until } = target {
+            return NextAction::wait(Some(silent_at.min(*until)), FIRST_REPORTS);
+        }
+
+        let report = self.view.observed(from.node, &self.ip.name);
         if report.is_some_and(|view| view.drained == Some(from.token)) {
             return begin_fence(StepResult::Done, "nothing runs at the old owner any more");
         }
@@ -112,21 +126,20 @@ impl Journal<'_> {
             Command::CompleteFence { ip: self.ip.name.clone(), operation: self.operation.id, fence, detail };
         match target {
             Fitness::Fit => NextAction::propose([complete, self.assign_command()]),
-            Fitness::Unheard(_) | Fitness::Gone(_) => NextAction::propose([complete]),
+            Fitness::Unknown { .. } | Fitness::Gone(_) => NextAction::propose([complete]),
         }
     }
 
     fn assign(&self, target: &Fitness) -> NextAction {
         match target {
             Fitness::Fit => NextAction::propose([self.assign_command()]),
-            Fitness::Unheard(at) => NextAction::wait(Some(*at), "the target to report to the new leader"),
+            Fitness::Unknown { until } => NextAction::wait(Some(*until), FIRST_REPORTS),
             Fitness::Gone(why) => NextAction::wait(None, format!("a node that can take the address ({why})")),
         }
     }
 
     fn observe(&self) -> NextAction {
-        let seen = self.view.fresh_report(self.operation.target);
-        let held = seen.and_then(|report| report.floating_ips.get(&self.ip.name)).and_then(|view| view.held);
+        let held = self.view.observed(self.operation.target, &self.ip.name).and_then(|view| view.held);
         let target = self.view.name(self.operation.target);
         let routed = self.ip.provider.needs_calls();
         let limit = observe_limit(self.view, routed);
@@ -148,8 +161,8 @@ impl Journal<'_> {
         self.settle(Step::Announce, Some(Step::Verify), announce_limit(self.view), || {
             match misannounced(self.view).first() {
                 None if !self.view.spec.media.enabled => Ok(String::new()),
-                None if self.view.leader_term.report(self.operation.target).is_none() => {
-                    Err("the target to report to the new leader".to_owned())
+                None if self.view.awaits(self.view.serving_nodes()).is_some() => {
+                    Err(FIRST_REPORTS.to_owned())
                 }
                 None => Ok("every meeting instance that is read back announces what it should".to_owned()),
                 Some(line) => Err(line.clone()),
@@ -161,7 +174,10 @@ impl Journal<'_> {
     fn verify(&self) -> NextAction {
         self.settle(Step::Verify, None, self.view.timing.verify_timeout(), || {
             let can_look = |node: &NodeSpec| grade::can_probe(self.view, self.ip, node);
+            let observers = self.view.spec.nodes.iter().filter(|node| can_look(node));
             match Outside::of(self.view, self.ip).verifier() {
+                // An observer that has not reported yet may be the farthest.
+                Some(_) if self.view.awaits(observers).is_some() => Err(FIRST_REPORTS.to_owned()),
                 None if self.view.state.closure(&self.ip.name).is_some() => {
                     Ok("it is closed, so no node probes it".to_owned())
                 }
@@ -227,9 +243,6 @@ impl Journal<'_> {
         match rules::absent(self.view, node).or(unready) {
             None => Fitness::Fit,
             Some(_) if self.operation.overrides.contains(&SafetyRule::TargetReady) && !ended => Fitness::Fit,
-            Some(_) if !self.view.settled() && !ended && self.view.leader_term.report(node.id).is_none() => {
-                Fitness::Unheard(self.view.settled_at())
-            }
             Some(why) => Fitness::Gone(why),
         }
     }
@@ -238,9 +251,6 @@ impl Journal<'_> {
     /// picks another target otherwise.
     fn abort_or_retarget(&self, why: &str) -> Option<Command> {
         let drains = self.operation.current() == Some(Step::Drain);
-        if !self.view.settled() {
-            return None; // The new leader does not know yet which other nodes are available.
-        }
         let other = self.other_target(OldSite::Left);
         if drains || (other.is_none() && self.owner_is_healthy()) {
             return Some(Command::AbortOperation {
@@ -355,8 +365,10 @@ enum OldSite {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Fitness {
     Fit,
-    /// This leader is new and has no report from the target. It waits until this time.
-    Unheard(BootTime),
+    /// This leader is new and lacks the reports to judge the target.
+    Unknown {
+        until: BootTime,
+    },
     Gone(String),
 }
 
@@ -395,8 +407,7 @@ pub(crate) fn revokes(command: &Command) -> bool {
 
 /// Returns one line for each instance that announces the wrong address.
 pub(crate) fn misannounced(view: &View<'_>) -> Vec<String> {
-    let heard = view.leader_term.reports().filter_map(|(_, report)| view.fresh_report(report.node));
-    let announced = heard.flat_map(|report| &report.announced);
+    let announced = view.heard_reports().flat_map(|report| &report.announced);
     // Each node of a site reports the same instance.
     let mut listed = std::collections::BTreeSet::new();
     let wrong = announced.filter_map(|seen| {

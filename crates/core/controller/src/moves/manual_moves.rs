@@ -60,7 +60,8 @@ fn idle_address<'a>(view: &View<'a>, request: &MoveRequest) -> Result<&'a Floati
     Ok(ip)
 }
 
-/// Selects the target and checks whether the move is allowed. Fails if the request names an invalid target.
+/// Selects the target and checks whether the move is allowed. Fails if the request names an invalid target,
+/// or if first reports are missing.
 pub(crate) fn choose(
     view: &View<'_>,
     ip: &FloatingIpSpec,
@@ -68,6 +69,12 @@ pub(crate) fn choose(
 ) -> Result<Choice, OperatorRefusal> {
     let owner = view.owner(&ip.name);
     let wanted = matching_nodes(view, ip, request, owner)?;
+
+    // The rules compare the candidates, and use the probes and the provider credentials of all nodes.
+    if view.awaits(&view.spec.nodes).is_some() {
+        return Err(OperatorRefusal::LeaderYoung);
+    }
+
     let gone = owner.is_none_or(|owner| placement::owner_gone(view, ip, owner).is_ok());
     let kind = match request.kind {
         MoveKind::Switchover => OperationKind::Switchover,
@@ -150,7 +157,7 @@ fn matching_nodes<'a>(
 /// Returns the reason that forbids a move of this kind to any target.
 fn forbidden(view: &View<'_>, owner: Option<&Owner>, kind: MoveKind) -> Option<OperatorRefusal> {
     let owner = owner?;
-    let heard = view.fresh_report(owner.node).is_some();
+    let heard = view.contact(owner.node).is_heard();
     match kind {
         MoveKind::Switchover => (!heard).then_some(OperatorRefusal::OwnerNotHeard(owner.node)),
         MoveKind::Forced { .. } if owner.token.generation >= view.state.generation => {

@@ -146,8 +146,8 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision 
     // A candidate that is silent while a whole process starts is probably down.
     let is_replaced =
         cause.reason == Reason::OwnerStopped && owner.is_some_and(|owner| has_successor(view, owner));
-    if !view.settled() && !all_candidates_reported(view, ip) && !is_replaced {
-        return PlacementDecision::Listen(view.settled_at());
+    if !is_replaced && let Some(until) = view.awaits(view.spec.candidates(ip)) {
+        return PlacementDecision::Listen(until);
     }
     if !cause.is_outage()
         && let Some(at) = view.leader_term.called_off.get(&ip.name)
@@ -195,7 +195,7 @@ fn retry_at(view: &View<'_>, owner: Option<&Owner>, cause: &Cause, target: NodeI
 /// The first placement waits for all of them. Otherwise the fastest node would get the address, and not the preferred site.
 fn awaits_probes(view: &View<'_>, ip: &FloatingIpSpec, target: &Candidate) -> bool {
     let is_starting =
-        |node: &NodeSpec| view.fresh_report(node.id).is_some_and(|report| report.not_ready.is_some());
+        |node: &NodeSpec| view.contact(node.id).heard().is_some_and(|report| report.not_ready.is_some());
     let is_unready = |node: &NodeSpec| {
         is_starting(node)
             || grade::drawback(view, ip, node.id).is_some_and(|found| found.evidence == Evidence::Upstreams)
@@ -233,11 +233,6 @@ fn reload_deadline(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Optio
     let until =
         leases.last_grant(&ip.name, owner.token).unwrap_or(term.elected_at) + view.timing.lease + RESTART;
     (is_reloading && view.now < until).then_some(until)
-}
-
-/// Whether every node that may own the address has reported or is known to have exited.
-fn all_candidates_reported(view: &View<'_>, ip: &FloatingIpSpec) -> bool {
-    view.spec.candidates(ip).all(|node| view.fresh_report(node.id).is_some() || view.has_ended(node.id))
 }
 
 /// Returns the reason to move the address. Otherwise returns the time at which one may arise without new input.
@@ -515,7 +510,7 @@ fn can_hold(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
 /// the address again, even though its reports arrive.
 fn misses_grants(view: &View<'_>, owner: Option<&Owner>, reason: Reason, node: &NodeSpec) -> Option<String> {
     let owner = owner.filter(|owner| owner.node == node.id && reason == Reason::OwnerSilent)?;
-    let report = view.fresh_report(node.id)?;
+    let report = view.contact(node.id).heard()?;
     (report.incarnation == owner.incarnation)
         .then(|| format!("{} receives no lease grants from the leader", node.name))
 }

@@ -70,7 +70,7 @@ fn track_call(
     let owned = view.owner(ip).is_some_and(|owner| owner.token == call.token && !owner.revoked);
     let still_runs =
         view.state.nodes.get(&call.by).is_some_and(|recorded| recorded.incarnation == call.incarnation);
-    let silent = view.settled() && view.fresh_report(call.by).is_none();
+    let silent = view.contact(call.by).is_silent();
     if !owned || !still_runs || silent || view.now >= over {
         return NextAction::propose([Command::RecallProviderCall { ip: ip.clone(), call: call.id }]);
     }
@@ -94,7 +94,7 @@ fn routing_reports<'a>(
     ip: &'a FloatingIpName,
 ) -> impl Iterator<Item = (NodeId, RoutingView)> + use<'a> {
     view.spec.nodes.iter().filter_map(move |node| {
-        let routing = view.fresh_report(node.id)?.floating_ips.get(ip)?.routing.as_ref()?;
+        let routing = view.observed(node.id, ip)?.routing.as_ref()?;
         let (arrived, _) = view.leader_term.report(node.id)?;
         Some((node.id, routing.older_by(view.now.since(arrived))))
     })
@@ -120,7 +120,7 @@ pub(crate) fn unable<'a>(
     view: &'a View<'a>,
     ip: &'a FloatingIpName,
 ) -> impl Iterator<Item = (NodeId, &'a str)> + use<'a> {
-    let nodes = view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id));
+    let nodes = view.heard_reports();
     nodes.filter_map(move |report| match report.floating_ips.get(ip)?.provider.as_ref()? {
         ProviderView::Able => None,
         ProviderView::Unable { why } => Some((report.node, why.as_str())),
@@ -149,8 +149,7 @@ pub(crate) fn unmovable(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> 
     if !ip.provider.needs_calls() {
         return None;
     }
-    let mut able =
-        view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id)?.floating_ips.get(&ip.name));
+    let mut able = view.spec.nodes.iter().filter_map(|node| view.observed(node.id, &ip.name));
     if able.any(|known| known.routing.is_some() && known.provider == Some(ProviderView::Able)) {
         return None;
     }

@@ -2,6 +2,7 @@
 
 use super::rule_result::RuleResult;
 use super::{breaker, provider_calls};
+use crate::evidence::contact::Contact;
 use crate::evidence::grade;
 use crate::evidence::view::View;
 use crate::redis;
@@ -86,7 +87,7 @@ fn target_ready(
 
 /// Whether a node does not reach the session store although another node does.
 pub(crate) fn lacks_store(view: &View<'_>, target: &NodeSpec) -> bool {
-    let store = |node: &NodeSpec| view.fresh_report(node.id).map(|report| &report.store);
+    let store = |node: &NodeSpec| view.contact(node.id).heard().map(|report| &report.store);
     matches!(store(target), Some(StoreView::Unreachable { .. }))
         && view.spec.nodes.iter().any(|node| store(node) == Some(&StoreView::Reachable))
 }
@@ -94,7 +95,7 @@ pub(crate) fn lacks_store(view: &View<'_>, target: &NodeSpec) -> bool {
 /// Whether a node has a lesser fault. Failing requests and overload do not count, because only a node with clients can have them.
 /// Neither does the history of another node, nor a fault of the relay, which new connections do not use.
 pub(crate) fn is_degraded(view: &View<'_>, node: &NodeSpec) -> bool {
-    let report = view.fresh_report(node.id);
+    let report = view.contact(node.id).heard();
     report.is_some_and(|report| {
         report.faults.keys().any(|kind| {
             !matches!(kind, FaultKind::Requests | FaultKind::Overload | FaultKind::History | FaultKind::Relay)
@@ -103,7 +104,7 @@ pub(crate) fn is_degraded(view: &View<'_>, node: &NodeSpec) -> bool {
 }
 
 fn target_reaches_store(view: &View<'_>, target: &NodeSpec, urgency: MoveUrgency) -> (bool, String) {
-    let store = |node: &NodeSpec| view.fresh_report(node.id).map(|report| &report.store);
+    let store = |node: &NodeSpec| view.contact(node.id).heard().map(|report| &report.store);
     match store(target) {
         Some(StoreView::Embedded) => (true, "the session store is embedded".to_owned()),
         Some(StoreView::Reachable) => (true, format!("{} reaches the session store", target.name)),
@@ -139,11 +140,12 @@ pub(crate) fn absent(view: &View<'_>, node: &NodeSpec) -> Option<String> {
             used.0
         ));
     }
-    let Some(report) = view.fresh_report(node.id) else { return Some(format!("{name} is not heard")) };
-    if report.draining {
-        return Some(format!("{name} is being emptied"));
+
+    match view.contact(node.id) {
+        Contact::Heard(report) => report.draining.then(|| format!("{name} is being emptied")),
+        Contact::Awaited { .. } => Some(format!("{name} has not reported to the new leader yet")),
+        Contact::Silent => Some(format!("{name} is not heard")),
     }
-    None
 }
 
 /// Returns the reason why a live node would probably not serve this address. Such a node remains the last resort.
@@ -156,7 +158,7 @@ pub(crate) fn unready(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> 
 /// Returns the reason why a live node would probably not take any address.
 pub(crate) fn unprepared(view: &View<'_>, node: &NodeSpec) -> Option<String> {
     let name = &node.name;
-    if let Some(why) = &view.fresh_report(node.id)?.not_ready {
+    if let Some(why) = &view.contact(node.id).heard()?.not_ready {
         return Some(format!("{name} is not ready: {why}"));
     }
     view.lags(node.id).then(|| format!("{name} reports, but lags behind the agreed state"))

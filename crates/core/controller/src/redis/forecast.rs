@@ -11,7 +11,7 @@ const NOT_IN_STEP: &str =
 
 /// Returns why the managed Redis would be unusable if this node's host were lost.
 pub(crate) fn obstacle_after_loss_of(view: &View<'_>, node: NodeId) -> Option<String> {
-    let seen = |node| Some(&view.fresh_report(node)?.redis);
+    let seen = |node| Some(&view.contact(node).heard()?.redis);
     let last = view.state.redis.primary.as_ref();
     let is_good = |server| last.is_some_and(|last| super::copies::is_good(view, last, server));
     super::is_managed(view).then(|| obstacle(view.spec, node, seen, is_good))?

@@ -5,6 +5,7 @@
 
 use super::copies;
 use super::servers::{follows_closely, server, servers};
+use crate::evidence::contact::Contact;
 use crate::evidence::view::View;
 use crate::feedback::notice::Alarm;
 use crate::report::{NodeReport, RedisAccess, RedisMemory, RedisRole, RedisServerView, redis_impairments};
@@ -28,14 +29,15 @@ fn takeover_delay(view: &View<'_>) -> Duration {
     view.timing.detection_unit().max(Duration::from_secs(1))
 }
 
-/// Returns the report of the first floating IP's owner, where the meetings are.
-fn owner_report<'v>(view: &View<'v>) -> Option<&'v NodeReport> {
-    view.fresh_report(view.owner(&view.spec.floating_ips.first()?.name)?.node)
+/// Returns the contact with the first floating IP's owner, where the meetings are.
+pub(super) fn owner_contact<'v>(view: &View<'v>) -> Contact<&'v NodeReport> {
+    let owner = view.spec.floating_ips.first().and_then(|ip| view.owner(&ip.name));
+    owner.map_or(Contact::Silent, |owner| view.contact(owner.node))
 }
 
 /// Returns the result of the probes from the owner's host to a server; `None` if it is unknown.
 fn owner_access(view: &View<'_>, node: NodeId) -> Option<RedisAccess> {
-    owner_report(view)?.redis.access.get(&node).copied()
+    owner_contact(view).heard()?.redis.access.get(&node).copied()
 }
 
 fn is_unreached(view: &View<'_>, node: NodeId) -> bool {
@@ -64,7 +66,7 @@ pub(super) fn takeover(
     let replicas = servers(view).filter(|(node, server)| {
         matches!(server.part, RedisRole::Replica { .. })
             && is_fit(view, *node, *server)
-            && view.fresh_report(*node).is_some_and(|report| !report.draining)
+            && view.contact(*node).heard().is_some_and(|report| !report.draining)
     });
     let (to, why) = if let Some(owner) = waiting_owner(view, primary) {
         // The owner's clients have no Redis at all, so the loss of the last writes is better.
@@ -87,7 +89,7 @@ pub(super) fn takeover(
 /// Returns the owner if neither its endpoint nor its probes reach the primary. The endpoint also waits for
 /// other reasons, and its open connection may work while the probes fail.
 fn waiting_owner(view: &View<'_>, primary: &RedisPrimary) -> Option<NodeId> {
-    let owner = owner_report(view).filter(|report| report.redis.endpoint_waits)?;
+    let owner = owner_contact(view).heard().filter(|report| report.redis.endpoint_waits)?;
     let is_moving = view.operation(&view.spec.floating_ips.first()?.name).is_some();
     (is_unreached(view, primary.node) && !is_moving && !is_disabled(DisabledRule::RedisUnreachedStays))
         .then_some(owner.node)
@@ -127,7 +129,7 @@ fn operator_choice(view: &View<'_>) -> Option<(NodeId, String)> {
     let reached = servers(view).filter(|(node, _)| owner_access(view, *node) == Some(RedisAccess::Reached));
     let (is_in_step, node) = reached.map(|replica| (keeps_data(view, primary, replica), replica.0)).max()?;
     let (owner, host, replica) =
-        (view.name(owner_report(view)?.node), view.name(primary.node), view.name(node));
+        (view.name(owner_contact(view).heard()?.node), view.name(primary.node), view.name(node));
     let why = format!(
         "it is not in step, so it does not replace the primary beside {host}, which {owner} cannot use; \
          repair that connection, or move the floating IP to {host}, \
@@ -138,7 +140,7 @@ fn operator_choice(view: &View<'_>) -> Option<(NodeId, String)> {
 
 /// Returns an alarm for each impaired server, with its worst fault.
 pub(super) fn alarms(view: &View<'_>) -> impl Iterator<Item = Alarm> {
-    let reports: Vec<_> = view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id)).collect();
+    let reports: Vec<_> = view.heard_reports().collect();
     let choice = copies::operator_choice(view).or_else(|| operator_choice(view));
     let worst = |(node, _)| {
         let why = match &choice {

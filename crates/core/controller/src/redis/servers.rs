@@ -11,17 +11,16 @@ pub(super) const COUNTS_WITHIN: Duration = Duration::from_secs(3);
 /// Returns a node's Redis server from its fresh report.
 pub(super) fn server(view: &View<'_>, node: NodeId) -> Option<RedisServerView> {
     view.spec.redis_server(node)?;
-    view.fresh_report(node)?.redis.server
+    view.contact(node).heard()?.redis.server
 }
 
 pub(super) fn servers<'v>(view: &'v View<'_>) -> impl Iterator<Item = (NodeId, RedisServerView)> + 'v {
     view.spec.nodes.iter().filter_map(|node| Some((node.id, server(view, node.id)?)))
 }
 
-/// Whether every node that has a server has a fresh report.
-pub(super) fn all_hosts_report(view: &View<'_>) -> bool {
-    let mut hosts = view.spec.nodes.iter().filter(|node| view.spec.redis_server(node.id).is_some());
-    hosts.all(|node| view.fresh_report(node.id).is_some())
+/// Returns the end of the wait, if the first report about any server may still arrive.
+pub(super) fn awaits_hosts(view: &View<'_>) -> Option<BootTime> {
+    view.awaits(view.spec.nodes.iter().filter(|node| view.spec.redis_server(node.id).is_some()))
 }
 
 /// Whether a node is at the site of the first floating IP's owner, where the meetings are.

@@ -7,16 +7,16 @@ use std::time::Duration;
 use twinsite_controller::in_memory::{InMemoryCluster, Output, ProviderCalls, release, start_command};
 use twinsite_controller::report::QuorumGap;
 use twinsite_controller::{
-    CallId, ControllerEffect, Explanation, FloatingIpView, Input, NodeReport, Notice, OperatorAction,
-    OperatorAnswer, OperatorRefusal, OperatorRequest, OutsideView, Plan, ProviderView, ReleaseSource,
-    RenewalAnswer, UpstreamView,
+    CallId, CertificateView, ControllerEffect, Explanation, FloatingIpView, Input, NodeReport, Notice,
+    OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest, OutsideView, Plan, ProviderView,
+    ReleaseSource, RenewalAnswer, UpstreamView,
 };
 use twinsite_model::spec::{SessionsSpec, from_toml};
 use twinsite_model::state::FloatingIpState;
 use twinsite_model::{
-    BootTime, ClusterSpec, Command, FloatingIpName, HardwareAddress, Incarnation, MoveKind, MoveRequest,
-    MoveTarget, NodeId, Operation, Owner, Profile, Proposal, ProviderCallOutcome, Revision, SafetyRule,
-    State, Step, WallTime,
+    BootTime, CertificateSerial, ClusterSpec, Command, FloatingIpName, HardwareAddress, Incarnation,
+    MoveKind, MoveRequest, MoveTarget, NodeId, Operation, Owner, Profile, Proposal, ProviderCallOutcome,
+    Revision, SafetyRule, State, Step, WallTime,
 };
 
 /// Length of one time step.
@@ -80,6 +80,8 @@ pub(crate) struct Cluster {
     pub(crate) tunnels: u32,
     /// Nodes that send no reports or renewals.
     pub(crate) silent: BTreeSet<NodeId>,
+    /// The time before which the reports of a node do not arrive.
+    pub(crate) reports_from: BTreeMap<NodeId, Duration>,
     /// Nodes that an operator is draining.
     pub(crate) emptied: BTreeSet<NodeId>,
     /// Nodes that have not probed their upstreams yet.
@@ -102,6 +104,8 @@ pub(crate) struct Cluster {
     pub(crate) foreign_host: Option<HardwareAddress>,
     /// The announcements that every node reports.
     pub(crate) announced: Vec<twinsite_controller::AnnouncedView>,
+    /// The only node that reports the announcements, if not all do.
+    pub(crate) announcement_reader: Option<NodeId>,
     /// Whether owners finish draining.
     pub(crate) drains: bool,
     /// Whether revoked owners send a release.
@@ -127,7 +131,7 @@ pub(crate) struct Cluster {
     behind: Option<State>,
     /// Effects held back while the controller is behind.
     held: Vec<ControllerEffect>,
-    answers: BTreeMap<CallId, Result<OperatorAnswer, OperatorRefusal>>,
+    pub(crate) answers: BTreeMap<CallId, Result<OperatorAnswer, OperatorRefusal>>,
 }
 
 impl Provider {
@@ -173,6 +177,7 @@ impl Cluster {
             site_reachable: false,
             tunnels: 0,
             silent: BTreeSet::new(),
+            reports_from: BTreeMap::new(),
             emptied: BTreeSet::new(),
             unprobed: BTreeSet::new(),
             deaf: BTreeSet::new(),
@@ -184,6 +189,7 @@ impl Cluster {
             outside: true,
             foreign_host: None,
             announced: Vec::new(),
+            announcement_reader: None,
             drains: true,
             lets_go: true,
             provider: Provider { serves: true, ..Provider::default() },
@@ -323,7 +329,11 @@ impl Cluster {
     /// Sends a report from every live node, and a renewal or release from every live owner.
     fn beat(&mut self) {
         for node in [GRA_1, GRA_2, SBG_1, SBG_2, WITNESS] {
-            if !self.silent.contains(&node) && self.core.state.spec.as_ref().unwrap().node(node).is_some() {
+            let is_late = self.reports_from.get(&node).is_some_and(|from| self.now < *from);
+            if !is_late
+                && !self.silent.contains(&node)
+                && self.core.state.spec.as_ref().unwrap().node(node).is_some()
+            {
                 let report = self.report(node);
                 self.send(Input::Report(Box::new(report)));
             }
@@ -352,7 +362,11 @@ impl Cluster {
             report.applied = Revision(1);
         }
         (report.site_reachable, report.load.tunnels) = (self.site_reachable, self.tunnels);
-        report.announced.clone_from(&self.announced);
+        if self.announcement_reader.is_none_or(|reader| reader == node) {
+            report.announced.clone_from(&self.announced);
+        }
+        let ends = self.wall().plus(Duration::from_hours(365 * 24));
+        report.certificate = Some(CertificateView { serial: serial(node), ends, authority_ends: ends });
         report.quorum_gap = self
             .quorum_gap
             .map(|(began, ended)| QuorumGap { began: self.since(began), ended: self.since(ended) });
@@ -405,8 +419,15 @@ impl Cluster {
         self.send(release(ip, owner, by));
     }
 
-    /// Sends an operator request and returns the response.
+    /// Sends an operator request, and lets time pass until it has a response.
     pub(crate) fn request(&mut self, action: OperatorAction) -> Result<OperatorAnswer, OperatorRefusal> {
+        let call = self.submit(action);
+        self.run_until("the response", |cluster| cluster.answers.contains_key(&call));
+        self.answers.remove(&call).unwrap()
+    }
+
+    /// Sends an operator request. Its response will be in `answers`.
+    pub(crate) fn submit(&mut self, action: OperatorAction) -> CallId {
         let call = CallId(self.core.next_number());
         let request = OperatorRequest {
             by: "anna".to_owned(),
@@ -416,7 +437,7 @@ impl Cluster {
             action,
         };
         self.send(Input::Operator { call, request: Box::new(request) });
-        self.answers.remove(&call).unwrap()
+        call
     }
 
     pub(crate) fn plan(&self, request: &MoveRequest) -> Plan {
@@ -476,4 +497,17 @@ impl Cluster {
 /// Builds an operator's move request.
 pub(crate) fn move_request(kind: MoveKind, to: MoveTarget, overrides: &[SafetyRule]) -> MoveRequest {
     MoveRequest { ip: ip(), kind, to, overrides: overrides.to_vec(), closes: false }
+}
+
+fn serial(node: NodeId) -> CertificateSerial {
+    format!("a{}", node.0).parse().unwrap()
+}
+
+/// Builds an operator's request to withdraw the certificate of a node.
+pub(crate) fn withdrawal(node: NodeId) -> OperatorAction {
+    OperatorAction::WithdrawCertificate {
+        serial: serial(node),
+        reason: String::new(),
+        is_used_by_leader: node == WITNESS,
+    }
 }

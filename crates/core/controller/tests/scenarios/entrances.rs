@@ -159,3 +159,15 @@ fn a_node_that_gives_up_each_token_gets_only_a_few_and_changes_no_forecast() {
     assert!((1..=12).contains(&made), "{made}");
     assert_eq!(FailoverStats::of(&cluster.core.state), forecast);
 }
+
+#[test]
+fn the_silence_of_its_node_does_not_open_it() {
+    let mut cluster = cluster();
+    cut(&mut cluster);
+    cluster.run_until("the closure", is_closed);
+
+    cluster.silent.insert(SBG_1);
+    cluster.run(10 * SECOND);
+
+    assert!(is_closed(&cluster));
+}

@@ -1,12 +1,13 @@
 //! A new leader takes over the journal and the leases that its predecessors granted.
 
+mod requests;
 mod transfers;
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, ip, move_request};
 use std::time::Duration;
 use twinsite_controller::{AnnouncedView, ControllerEffect, OperatorAction, ReleaseSource, election_order};
 use twinsite_model::spec::{HumanDuration, NodeKind, NodeSpec};
-use twinsite_model::{BootTime, ClusterSpec, Command, MoveKind, MoveTarget, NodeId, Outcome, Step};
+use twinsite_model::{ClusterSpec, Command, MoveKind, MoveTarget, NodeId, Outcome, Step};
 
 fn with_lease(cluster: &Cluster, milliseconds: u64) -> Command {
     let mut spec = ClusterSpec::clone(cluster.core.state.spec.as_ref().unwrap());
@@ -53,22 +54,6 @@ fn a_new_leader_does_not_take_missing_reports_for_a_correct_announcement() {
     cluster.announced.clear();
     let took = cluster.run_until("the end", Cluster::is_settled);
     assert!(took < Duration::from_millis(500), "{took:?}");
-}
-
-#[test]
-fn a_new_leader_expects_the_first_report_of_a_lost_node_for_less_than_half_a_lease() {
-    let mut cluster = Cluster::new(|_| {});
-    let is_ready = |cluster: &Cluster| {
-        !cluster.core.leader.expects_first_reports(BootTime(cluster.now), &cluster.core.state)
-    };
-    cluster.elect();
-    assert!(!is_ready(&cluster));
-    let with_all = cluster.run_until("all reports", is_ready);
-    cluster.silent.insert(GRA_2);
-    cluster.elect();
-    let with_lost = cluster.run_until("the end of the wait", is_ready);
-    let lease = cluster.core.state.spec.as_ref().unwrap().timing().lease;
-    assert!(with_all < with_lost && with_lost < lease / 2, "{with_all:?}, {with_lost:?}");
 }
 
 #[test]

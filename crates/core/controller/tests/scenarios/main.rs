@@ -20,6 +20,7 @@ mod outages;
 mod partial_failures;
 mod placement;
 mod provider_calls;
+mod quorum_guard;
 mod redis;
 mod services;
 mod situations;

@@ -158,7 +158,7 @@ fn starting() -> Cluster {
     cluster
 }
 
-fn managed() -> Cluster {
+pub(crate) fn managed() -> Cluster {
     let mut cluster = starting();
     cluster.run_until("a pair", |cluster| {
         cluster.is_settled() && mode(cluster) == Some(RedisMode::Paired) && primary(cluster).is_some()

@@ -25,7 +25,10 @@ use twinsite_api::{
 use twinsite_cluster_tasks::{NodeRuntime, PeerRpc as _, timing};
 use twinsite_consensus::{LogIndex, ReadError, TokioRuntime, TransferError};
 use twinsite_controller::report::report_interval;
-use twinsite_controller::{NodeReport, OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
+use twinsite_controller::{
+    Contact, Contacts, Controller, NodeReport, OperatorAction, OperatorAnswer, OperatorRefusal,
+    OperatorRequest,
+};
 use twinsite_model::{
     CertificateSerial, ClusterSpec, DrillId, FloatingIpName, Format, MoveRequest, NodeId, NodeName,
     OperationId, Refusal, Revision, RoomKey, State, UpstreamName, Verdict,
@@ -112,9 +115,6 @@ impl NodeBackend {
     ) -> Result<OperatorAnswer, ApiError> {
         // Without a quorum, the caller gets a certain refusal instead of an unknown outcome.
         let state = self.confirm_leadership().await?;
-        if matches!(action, OperatorAction::Move(_) | OperatorAction::SwitchRedis { .. }) {
-            self.wait_for_first_reports().await;
-        }
         let request = OperatorRequest {
             by: caller.to_owned(),
             request: mutation.request,
@@ -123,15 +123,11 @@ impl NodeBackend {
             action,
         };
         if mutation.dry_run {
-            let revision = state.revision;
-            let check = move |controller: &twinsite_controller::Controller| {
-                controller.dry_run(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state, &request)
+            let check = move |controller: &Controller, state: &State| {
+                controller.dry_run(TokioRuntime::boot_now(), TokioRuntime::wall_now(), state, &request)
             };
-            let checked = self.shared.node.controller_task.inspect(check).await;
-            let checked = checked.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
-            return checked
-                .map(|()| OperatorAnswer::Unchanged { revision })
-                .map_err(|refusal| self.refused(&refusal));
+            self.query(check).await?;
+            return Ok(OperatorAnswer::Unchanged { revision: state.revision });
         }
         // An isolated leader cannot commit, so limit the caller's wait.
         let timeout = 2 * timing(&self.shared.node.raft).lease + Duration::from_secs(1);
@@ -145,19 +141,16 @@ impl NodeBackend {
         }
     }
 
-    /// Waits until a new leader has the reports of the live nodes. Before that, it would refuse them as targets.
-    async fn wait_for_first_reports(&self) {
-        const POLL_INTERVAL: Duration = Duration::from_millis(10);
-        loop {
-            let state = self.local_state();
-            let look = move |controller: &twinsite_controller::Controller| {
-                controller.expects_first_reports(TokioRuntime::boot_now(), &state)
-            };
-            if self.shared.node.controller_task.inspect(look).await != Ok(true) {
-                return;
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+    /// Asks the controller a question that may have to wait for first reports. The question gets the newest state.
+    async fn query<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&Controller, &State) -> Result<T, OperatorRefusal> + Clone + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let raft = self.shared.node.raft.clone();
+        let answer =
+            self.shared.node.controller_task.query(move |controller| query(controller, &raft.state())).await;
+        let answer = answer.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
+        answer.map_err(|refusal| self.refused(&refusal))
     }
 
     fn refused(&self, refusal: &OperatorRefusal) -> ApiError {
@@ -167,20 +160,26 @@ impl NodeBackend {
         convert::refusal(&self.local_state(), refusal)
     }
 
-    pub(super) async fn reports(&self) -> Vec<NodeReport> {
-        let state = self.shared.node.raft.state();
-        let look = move |controller: &twinsite_controller::Controller| {
-            controller.reports(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state)
-        };
-        self.shared.node.controller_task.inspect(look).await.unwrap_or_default()
+    /// Returns the reports of all nodes that are not silent. Fails while this node cannot know them all.
+    async fn complete_reports(&self) -> Result<Vec<NodeReport>, ApiError> {
+        self.query(|controller, state| {
+            let contacts = controller.contacts(TokioRuntime::boot_now(), TokioRuntime::wall_now(), state);
+            let contacts = contacts.ok_or(OperatorRefusal::NotLeader)?;
+            if contacts.values().any(|contact| contact.awaited_until().is_some()) {
+                return Err(OperatorRefusal::LeaderYoung);
+            }
+            Ok(contacts.into_values().filter_map(Contact::heard).collect())
+        })
+        .await
     }
 
-    pub(super) async fn heard(&self) -> Option<std::collections::BTreeSet<NodeId>> {
+    /// Returns the present contact with each node; `None` unless this node leads.
+    async fn contacts(&self) -> Option<Contacts> {
         let state = self.shared.node.raft.state();
-        let look = move |controller: &twinsite_controller::Controller| {
-            controller.live_nodes(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state)
+        let look = move |controller: &Controller| {
+            controller.contacts(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state)
         };
-        self.shared.node.controller_task.inspect(look).await.ok().flatten()
+        self.shared.node.controller_task.inspect(look).await.ok()?
     }
 }
 
@@ -241,7 +240,7 @@ impl ApiBackend for NodeBackend {
 
     async fn refresh_upstreams(&self, upstreams: &mut [v1::UpstreamState]) {
         let state = self.shared.node.raft.state();
-        let look = move |controller: &twinsite_controller::Controller| {
+        let look = move |controller: &Controller| {
             let (now, wall) = (TokioRuntime::boot_now(), TokioRuntime::wall_now());
             (controller.upstream_evidence(now, wall, &state), controller.reports(now, wall, &state))
         };
@@ -269,7 +268,7 @@ impl ApiBackend for NodeBackend {
         let is_local = consistency == v1::Consistency::Local;
         let state = if is_local { self.shared.node.raft.state() } else { self.confirm_leadership().await? };
         let (looked_at, wanted) = (Arc::clone(&state), ip.clone());
-        let look = move |controller: &twinsite_controller::Controller| {
+        let look = move |controller: &Controller| {
             controller.explain(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &looked_at, &wanted)
         };
         let explained = self.shared.node.controller_task.inspect(look).await;
@@ -295,14 +294,10 @@ impl ApiBackend for NodeBackend {
         }
         if plan_only || mutation.dry_run {
             let state = self.confirm_leadership().await?;
-            self.wait_for_first_reports().await;
-            let looked_at = Arc::clone(&state);
-            let look = move |controller: &twinsite_controller::Controller| {
-                controller.plan(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &looked_at, &request)
+            let plan = move |controller: &Controller, state: &State| {
+                controller.plan(TokioRuntime::boot_now(), TokioRuntime::wall_now(), state, &request)
             };
-            let planned = self.shared.node.controller_task.inspect(look).await;
-            let planned = planned.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
-            let plan = planned.map_err(|refusal| self.refused(&refusal))?;
+            let plan = self.query(plan).await?;
             let plan = Some(convert::plan(&state, &plan));
             return Ok(MoveResponse { operation: None, revision: state.revision, plan });
         }
@@ -350,7 +345,7 @@ impl ApiBackend for NodeBackend {
 
     async fn certificates(&self) -> Result<v1::ListCertificatesResponse, ApiError> {
         self.require_leader()?;
-        Ok(self.list_certificates().await)
+        self.list_certificates().await
     }
 
     fn exclusions(&self) -> v1::ListExclusionsResponse {

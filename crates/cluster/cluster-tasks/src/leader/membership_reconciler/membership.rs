@@ -5,7 +5,7 @@ use crate::leader::transfer_leadership::transfer_leadership;
 use crate::runtime::NodeRuntime;
 use std::collections::{BTreeMap, BTreeSet};
 use twinsite_consensus::{MemberRole, RaftStatus};
-use twinsite_controller::Controller;
+use twinsite_controller::{Contact, Controller};
 use twinsite_model::{ClusterSpec, DisabledRule, DisabledRules, NodeId};
 
 /// Maximum lag, in log entries, at which a learner is promoted to voter.
@@ -24,10 +24,12 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
     /// Whether a learner and the running voters reach each other. Otherwise its vote would lower the tolerance.
     async fn is_connected(&self, learner: NodeId, status: &RaftStatus) -> bool {
         let state = self.raft.state();
-        let read = move |controller: &Controller| controller.reports(M::boot_now(), M::wall_now(), &state);
-        let reports = self.controller_task.inspect(read).await.unwrap_or_default();
-        let heard = reports.into_iter().map(|report| (report.node, report.peers_heard)).collect();
-        reach_each_other(learner, self.me, status.voters(), &heard)
+        let read = move |controller: &Controller| controller.contacts(M::boot_now(), M::wall_now(), &state);
+        let Ok(Some(contacts)) = self.controller_task.inspect(read).await else { return false };
+
+        let peers =
+            contacts.into_iter().map(|(node, contact)| (node, contact.map(|report| report.peers_heard)));
+        reach_each_other(learner, self.me, status.voters(), &peers.collect())
     }
 
     /// Reconciles the membership with the specification. A round changes at most one voter, and any number of edge nodes.
@@ -91,16 +93,22 @@ impl<M: NodeRuntime> MembershipReconciler<M> {
     }
 }
 
-/// `heard` has the peers that each reporting node reaches. A voter without a report is down, and no obstacle.
+/// `peers` has the peers that each node reaches. A silent voter is down, and no obstacle.
 fn reach_each_other(
     learner: NodeId,
     leader: NodeId,
     mut voters: impl Iterator<Item = NodeId>,
-    heard: &BTreeMap<NodeId, BTreeSet<NodeId>>,
+    peers: &BTreeMap<NodeId, Contact<BTreeSet<NodeId>>>,
 ) -> bool {
-    let Some(by_learner) = heard.get(&learner).filter(|peers| peers.contains(&leader)) else { return false };
-    voters.all(|voter| {
-        heard.get(&voter).is_none_or(|peers| peers.contains(&learner) && by_learner.contains(&voter))
+    let Some(Contact::Heard(by_learner)) = peers.get(&learner) else { return false };
+    if !by_learner.contains(&leader) {
+        return false;
+    }
+
+    voters.all(|voter| match peers.get(&voter) {
+        Some(Contact::Heard(by_voter)) => by_voter.contains(&learner) && by_learner.contains(&voter),
+        Some(Contact::Awaited { .. }) => false,
+        Some(Contact::Silent) | None => true,
     })
 }
 
@@ -109,11 +117,26 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_learner_waits_for_the_first_report_of_each_voter() {
+        let is_promoted = |second_voter| {
+            let peers = BTreeMap::from([
+                (NodeId(1), Contact::Heard([NodeId(4)].into())),
+                (NodeId(2), second_voter),
+                (NodeId(4), Contact::Heard([NodeId(1)].into())),
+            ]);
+            reach_each_other(NodeId(4), NodeId(1), (1..=2).map(NodeId), &peers)
+        };
+
+        assert!(!is_promoted(Contact::Awaited { until: twinsite_model::BootTime::default() }));
+        assert!(is_promoted(Contact::Silent));
+    }
+
+    #[test]
     fn a_learner_needs_both_directions_to_each_running_voter() {
         let is_promoted = |heard: &[(u64, &[u64])]| {
-            let heard = heard
-                .iter()
-                .map(|(node, peers)| (NodeId(*node), peers.iter().copied().map(NodeId).collect()));
+            let heard = heard.iter().map(|(node, peers)| {
+                (NodeId(*node), Contact::Heard(peers.iter().copied().map(NodeId).collect()))
+            });
             reach_each_other(NodeId(4), NodeId(1), (1..=3).map(NodeId), &heard.collect())
         };
         assert!(is_promoted(&[(1, &[2, 4]), (2, &[1, 4]), (4, &[1, 2])]), "voter 3 is down");

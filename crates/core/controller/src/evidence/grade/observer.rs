@@ -41,7 +41,7 @@ pub(super) struct Observer<'a> {
 impl<'a> Observer<'a> {
     pub(super) fn of(view: &View<'a>, ip: &'a FloatingIpSpec, node: &'a NodeSpec) -> Option<Self> {
         let (owner, NodeReport { floating_ips, peers_heard, .. }) =
-            (view.owner(&ip.name), view.fresh_report(node.id)?);
+            (view.owner(&ip.name), view.contact(node.id).heard()?);
         let is_other = owner.is_none_or(|owner| owner.node != node.id);
         let seen = floating_ips.get(&ip.name).filter(|_| is_other && can_probe(view, ip, node))?;
         let (reported_at, _) = view.leader_term.report(node.id)?;

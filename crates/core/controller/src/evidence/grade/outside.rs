@@ -79,7 +79,7 @@ impl<'a> Outside<'a> {
         let mut found =
             if is_owner { self.owner_findings() } else { self.standby_finding(node).into_iter().collect() };
         // A client that uses a node up would follow the address.
-        let (report, rules) = (self.view.fresh_report(node), DisabledRules::for_thread());
+        let (report, rules) = (self.view.contact(node).heard(), DisabledRules::for_thread());
         let is_full =
             report.is_some_and(|it| it.load.is_full) && !rules.has(DisabledRule::FullNodeCountsAsBroken);
         let is_busy = report.is_some_and(|it| it.load.is_busy);
@@ -120,8 +120,7 @@ impl<'a> Outside<'a> {
 
     /// Returns a node that may probe through the router, and has had no time yet to succeed or to raise a warning.
     fn new_observer(&self) -> Option<&'a NodeSpec> {
-        let mut reporting =
-            self.view.spec.nodes.iter().filter(|node| self.view.fresh_report(node.id).is_some());
+        let mut reporting = self.view.spec.nodes.iter().filter(|node| self.view.contact(node.id).is_heard());
         reporting.find(|node| match self.observers.iter().find(|it| it.node.id == node.id) {
             Some(it) => {
                 !it.results.has_reached

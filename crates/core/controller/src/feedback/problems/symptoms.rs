@@ -28,8 +28,7 @@ pub(super) fn all(view: &View<'_>, me: NodeId) -> Vec<Symptom> {
         conditions = alarms::conditions(view, me);
         conditions.extend(certificates::alarm(view).into_iter().chain(certificates::order_alarms(view)));
         let nodes = view.spec.nodes.iter().map(|node| node.id);
-        let missing: Vec<_> =
-            nodes.filter(|node| *node != me && view.fresh_report(*node).is_none()).collect();
+        let missing: Vec<_> = nodes.filter(|node| *node != me && view.contact(*node).is_silent()).collect();
         found.extend((!missing.is_empty()).then_some(Symptom::Missing(missing)));
     }
     found.extend(conditions.into_iter().map(Symptom::Alarm));

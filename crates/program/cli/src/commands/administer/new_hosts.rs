@@ -165,8 +165,8 @@ fn sibling(spec: &ClusterSpec, site: &SiteName, id: NodeId, address: IpAddr) -> 
 }
 
 async fn remove_former(client: &Client, former: &NodeSpec, yes: bool) -> Result<(), CliError> {
-    let health = client.state().await?.health.unwrap_or_default();
-    let is_heard = health.members.iter().any(|member| member.id == former.id.0 && member.heard == Some(true));
+    let members = client.judged_members().await?;
+    let is_heard = members.iter().any(|member| member.id == former.id.0 && member.heard == Some(true));
     if is_heard && !yes {
         return Err(CliError::Refused(format!(
             "{0} responds, so its host is still running: stop it first (`systemctl disable --now \

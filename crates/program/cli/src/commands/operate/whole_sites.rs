@@ -99,7 +99,7 @@ impl Steps<'_> {
         }
         self.move_redis(to).await?;
         let leaves = |member: &&v1::Member| spec.node(NodeId(member.id)).is_some_and(|node| node.site != *to);
-        for member in self.members().await?.iter().filter(leaves) {
+        for member in self.client.judged_members().await?.iter().filter(leaves) {
             if let Some(count) = member.carried_connections.filter(|count| *count > 0) {
                 let line =
                     format!("{} {}; a client reconnects when that host stops", member.name, carrying(count));
@@ -109,13 +109,9 @@ impl Steps<'_> {
         Ok(())
     }
 
-    async fn members(&self) -> Result<Vec<v1::Member>, CliError> {
-        Ok(self.client.state().await?.health.unwrap_or_default().members)
-    }
-
     async fn restore(&mut self) -> Result<(), CliError> {
         let (spec, upstreams) = (self.spec, state(&self.client).await?.upstreams);
-        let members = self.members().await?;
+        let members = self.client.judged_members().await?;
         for ip in &spec.floating_ips {
             let is_silent = |member: &&v1::Member| {
                 member.heard != Some(true)

@@ -7,9 +7,9 @@ use twinsite_node_config::identity::TlsCredentials;
 
 impl NodeBackend {
     /// Lists the certificates that nodes report, and those that were withdrawn.
-    pub(super) async fn list_certificates(&self) -> v1::ListCertificatesResponse {
+    pub(super) async fn list_certificates(&self) -> Result<v1::ListCertificatesResponse, ApiError> {
         let state = self.shared.node.raft.state();
-        let reported = self.reports().await.into_iter();
+        let reported = self.complete_reports().await?.into_iter();
         let nodes = reported.filter_map(|report| {
             let certificate = report.certificate?;
             Some(v1::NodeCertificate {
@@ -21,7 +21,7 @@ impl NodeBackend {
             })
         });
         let v1::ListExclusionsResponse { withdrawn, removed } = self.list_exclusions();
-        v1::ListCertificatesResponse { nodes: nodes.collect(), withdrawn, removed }
+        Ok(v1::ListCertificatesResponse { nodes: nodes.collect(), withdrawn, removed })
     }
 
     /// Lists what this node refuses, and the removed nodes that are still leaving.

@@ -242,10 +242,10 @@ const fn reason(refusal: &OperatorRefusal) -> ErrorReason {
         OperatorRefusal::RulesFailed(_) => ErrorReason::RuleForbids,
         OperatorRefusal::NoDrill | OperatorRefusal::Refused(Refusal::NoSuchDrill(_)) => ErrorReason::NoDrill,
         OperatorRefusal::Refused(Refusal::DrillRunning(_)) => ErrorReason::DrillRunning,
-        OperatorRefusal::Unwell(_)
-        | OperatorRefusal::LeaderYoung
-        | OperatorRefusal::Refused(Refusal::DrillBlocked(_)) => ErrorReason::DrillBlocked,
-        OperatorRefusal::NotDone => ErrorReason::Unavailable,
+        OperatorRefusal::Unwell(_) | OperatorRefusal::Refused(Refusal::DrillBlocked(_)) => {
+            ErrorReason::DrillBlocked
+        }
+        OperatorRefusal::LeaderYoung | OperatorRefusal::NotDone => ErrorReason::Unavailable,
         OperatorRefusal::OutcomeUnknown => ErrorReason::OutcomeUnknown,
         OperatorRefusal::Refused(Refusal::RevisionMismatch { .. } | Refusal::ObjectChanged { .. }) => {
             ErrorReason::RevisionMismatch
@@ -254,6 +254,9 @@ const fn reason(refusal: &OperatorRefusal) -> ErrorReason {
         OperatorRefusal::Refused(Refusal::UnknownUpstream(_)) => ErrorReason::UnknownUpstream,
         OperatorRefusal::Refused(_)
         | OperatorRefusal::RedisNotReady { .. }
+        | OperatorRefusal::LastVoter(_)
+        | OperatorRefusal::RemovalEndsQuorum { .. }
+        | OperatorRefusal::WithdrawalEndsQuorum(_)
         | OperatorRefusal::Fixed(_)
         | OperatorRefusal::NotRecovered
         | OperatorRefusal::AttestedNodeHeard(_) => ErrorReason::Refused,

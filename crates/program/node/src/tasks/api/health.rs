@@ -11,7 +11,7 @@ use twinsite_api::{ApiBackend, service_names, v1};
 use twinsite_cluster_tasks::record_success;
 use twinsite_consensus::MemberRole;
 use twinsite_controller::wording::{NodeNameLookup, consequence, describe_alarm};
-use twinsite_controller::{Alarm, Controller, NodeReport, Summary};
+use twinsite_controller::{Alarm, Contact, Contacts, Controller, NodeReport, Summary};
 use twinsite_model::{NodeId, State};
 
 /// Interval at which the health service follows the quorum.
@@ -20,7 +20,19 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 impl NodeBackend {
     /// Returns this node's view of the cluster's health.
     pub(crate) async fn cluster_health(&self) -> v1::ClusterHealth {
-        let (reports, heard) = (self.reports().await, self.heard().await);
+        let contacts = self.contacts().await.unwrap_or_default();
+        let report = |node: &NodeId| match contacts.get(node) {
+            Some(Contact::Heard(report)) => Some(report),
+            _ => None,
+        };
+        let is_heard = |node: &NodeId| match contacts.get(node) {
+            _ if contacts.is_empty() => None,
+            _ if *node == self.shared.node.me => Some(true),
+            Some(Contact::Heard(_)) => Some(true),
+            Some(Contact::Awaited { .. }) => None,
+            Some(Contact::Silent) | None => Some(false),
+        };
+
         let alarms = self.shared.node.controller_task.inspect(Controller::alarms).await.unwrap_or_default();
         let state = self.shared.node.raft.state();
         let summary = headline::summary(&self.shared.node.controller_task, Arc::clone(&state)).await;
@@ -32,16 +44,16 @@ impl NodeBackend {
             address: member.address.clone(),
             votes: member.role == MemberRole::Voter,
             leads: status.leader == Some(*node),
-            heard: heard.as_ref().map(|heard| heard.contains(node)),
-            carried_connections: reports.iter().find(|it| it.node == *node).map(|report| report.load.carried),
+            heard: is_heard(node),
+            carried_connections: report(node).map(|report| report.load.carried),
             matched: member.matched.map(|index| index.0),
         });
         let voters: Vec<_> = status.voters().collect();
-        let tolerated = heard.as_ref().map(|heard| {
-            let is_faulty = |voter: NodeId| {
-                reports.iter().any(|report| report.node == voter && report.may_miss_elections())
-            };
-            let alive = voters.iter().filter(|voter| heard.contains(voter) && !is_faulty(**voter)).count();
+        let knows_voters = !contacts.is_empty() && voters.iter().all(|voter| is_heard(voter).is_some());
+        let tolerated = knows_voters.then(|| {
+            let is_faulty = |voter| report(voter).is_some_and(NodeReport::may_miss_elections);
+            let alive =
+                voters.iter().filter(|voter| is_heard(voter) == Some(true) && !is_faulty(voter)).count();
             u32::try_from(alive.saturating_sub(voters.len() / 2 + 1)).unwrap_or(u32::MAX)
         });
         let leader = status.leader.and_then(|leader| state.spec.as_ref()?.node(leader).cloned());
@@ -53,7 +65,7 @@ impl NodeBackend {
         };
         // Without a quorum, no leader can tell why the others refuse this node.
         let isolation = self.shared.readiness.get().err().filter(|why| !why.is_empty() && !self.quorum().0);
-        let mut health = reported_health(&state, &reports, summary.as_ref(), &alarms);
+        let mut health = reported_health(&state, &contacts, summary.as_ref(), &alarms);
         if !self.quorum().0 {
             let (headline, problem) = quorum_loss_to_pb(&headline::quorum_loss(&self.shared, &state));
             health.headline = Some(headline);
@@ -80,10 +92,11 @@ impl NodeBackend {
 /// Returns the parts of the health that follow from the controller's findings. Only the leader has any.
 pub fn reported_health(
     state: &State,
-    reports: &[NodeReport],
+    contacts: &Contacts,
     summary: Option<&Summary>,
     alarms: &[Alarm],
 ) -> v1::ClusterHealth {
+    let reports: Vec<_> = contacts.values().cloned().filter_map(Contact::heard).collect();
     let unknown = || v1::Headline {
         severity: v1::Severity::Unknown.into(),
         text: "Only the leader knows whether clients are served".to_owned(),
@@ -92,9 +105,9 @@ pub fn reported_health(
         headline: Some(summary.map_or_else(unknown, |summary| headline_to_pb(state, summary))),
         problems: summary.map(|summary| problems_to_pb(state, summary, alarms)).unwrap_or_default(),
         alarms: alarms.iter().map(|alarm| alarm_to_pb(alarm, &|node| state.node_name(node))).collect(),
-        truths: reported::truths(state, reports, summary),
-        redis_problems: reported::redis_problems(state, reports),
-        redis: reported::redis_servers(state, reports),
+        truths: reported::truths(state, &reports, summary),
+        redis_problems: reported::redis_problems(state, contacts),
+        redis: reported::redis_servers(state, &reports),
         ..v1::ClusterHealth::default()
     }
 }

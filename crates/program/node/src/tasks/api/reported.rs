@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use twinsite_api::v1;
 use twinsite_controller::report::redis_impairments;
 use twinsite_controller::{
-    MediaView, NodeReport, OutsideView, ProbeEvidence, ProviderView, RedisRole, RedisServerView, Summary,
+    Contact, Contacts, MediaView, NodeReport, OutsideView, ProbeEvidence, ProviderView, RedisRole,
+    RedisServerView, Summary,
 };
 use twinsite_model::{FloatingIpName, NodeId, State, UpstreamName};
 
@@ -36,14 +37,15 @@ pub(super) fn redis_servers(state: &State, reports: &[NodeReport]) -> Vec<v1::Re
 }
 
 /// Returns one line for each managed Redis server that cannot become primary. Empty on a follower, which has no reports.
-pub(super) fn redis_problems(state: &State, reports: &[NodeReport]) -> Vec<String> {
-    let Some(spec) = state.spec.as_ref().filter(|_| !reports.is_empty()) else { return Vec::new() };
+pub(super) fn redis_problems(state: &State, contacts: &Contacts) -> Vec<String> {
+    let Some(spec) = &state.spec else { return Vec::new() };
     let problems = spec.redis.servers.iter().filter_map(|server| {
         let node = spec.node_named(&server.node)?.id;
-        let why = match reports.iter().find(|report| report.node == node) {
-            None => "its node does not report; start `twinsite-node` there",
-            Some(report) if report.redis.server.is_some() => return None,
-            Some(report) => report.redis.server_error.as_deref().unwrap_or("it does not respond"),
+        let why = match contacts.get(&node)? {
+            Contact::Awaited { .. } => return None,
+            Contact::Silent => "its node does not report; start `twinsite-node` there",
+            Contact::Heard(report) if report.redis.server.is_some() => return None,
+            Contact::Heard(report) => report.redis.server_error.as_deref().unwrap_or("it does not respond"),
         };
         Some(format!("the Redis beside {} ({}): {why}", server.node, server.address))
     });

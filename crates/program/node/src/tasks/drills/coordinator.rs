@@ -33,15 +33,21 @@ impl DrillCoordinator {
 
     /// Checks whether a drill could start now.
     pub async fn may_begin(&self, start: &DrillStartRequest) -> Result<(), ApiError> {
-        let (state, timeout) = (self.raft.state(), start.timeout);
-        let look = move |controller: &twinsite_controller::Controller| {
-            controller.drill_forbidden(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state, timeout)
+        let raft = self.raft.clone();
+        let timeout = start.timeout;
+        let check = move |controller: &twinsite_controller::Controller| {
+            let refusal = controller.drill_forbidden(
+                TokioRuntime::boot_now(),
+                TokioRuntime::wall_now(),
+                &raft.state(),
+                timeout,
+            );
+            refusal.map_or(Ok(()), Err)
         };
-        let forbidden = self.controller_task.inspect(look).await;
-        match forbidden.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))? {
-            None => Ok(()),
-            Some(refusal) => Err(refused(&self.raft.state(), &refusal)),
-        }
+
+        let answer = self.controller_task.query(check).await;
+        let answer = answer.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
+        answer.map_err(|refusal| refused(&self.raft.state(), &refusal))
     }
 
     /// Starts a drill and returns its id.

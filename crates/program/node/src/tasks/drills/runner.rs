@@ -178,6 +178,8 @@ impl DrillRunner {
         let spec = DrillApi::of(client.clone(), &known, first).spec().await.map_err(from_engine_error)?;
         let ip = floating_ip(&spec, named.as_ref())?.clone();
         let api = DrillApi::of(client.clone(), &spec, ip.name.clone());
+        // A guard of the preview would take a node for lost that a new leader has not heard yet.
+        client.judged_members().await?;
         let preview = prepare(&scenario, &spec, &ip, &api).await.map_err(|error| match error {
             PreviewError::Api(error) => from_engine_error(error),
             PreviewError::Cluster(_) => ApiError::new(ErrorReason::DrillBlocked, error.to_string()),

@@ -187,7 +187,7 @@ impl SimulationRun {
             let state = raft.state();
             let Some(spec) = &state.spec else { return false };
             let action = match (spec.node(old), spec.node(new)) {
-                (Some(_), _) => Some(OperatorAction::Propose(Command::RetireNode { node: old })),
+                (Some(_), _) => Some(OperatorAction::RemoveNode(old)),
                 (None, None) => Some(OperatorAction::PutNode(NodeSpec { id: new, ..former })),
                 (None, Some(_)) => None,
             };

@@ -174,7 +174,8 @@ impl Cluster {
             heard: Some(!self.silent.contains(&id)),
             ..Default::default()
         };
-        let (reports, summary) = (leader.reports(now, wall, state), leader.summary(now, wall, state));
+        let contacts = leader.contacts(now, wall, state).unwrap();
+        let summary = leader.summary(now, wall, state);
         let health = v1::ClusterHealth {
             node: WITNESS.0,
             node_name: state.node_name(WITNESS),
@@ -182,7 +183,7 @@ impl Cluster {
             leader_name: state.node_name(WITNESS),
             members: [GRA, SBG, WITNESS].map(member).into(),
             tolerated_failures: Some(u32::from(self.silent.is_empty())),
-            ..reported_health(state, &reports, summary.as_ref(), &leader.alarms())
+            ..reported_health(state, &contacts, summary.as_ref(), &leader.alarms())
         };
         let mut shown = state_to_pb(state);
         shown.nodes.iter_mut().for_each(|node| "1.2.3".clone_into(&mut node.version));

@@ -1,0 +1,85 @@
+//! Refuses the removal of a voter, or the withdrawal of its certificate, unless the other voters are a quorum.
+//!
+//! Only a voter that is heard counts for that quorum. A refusal also needs the first reports of all other voters.
+
+use crate::evidence::view::View;
+use crate::operator::OperatorRefusal;
+use twinsite_model::{CertificateSerial, NodeId};
+
+/// Checks that the voters which remain after a removal are a quorum of their own number.
+pub(crate) fn check_removal(view: &View<'_>, me: NodeId, node: NodeId) -> Result<(), OperatorRefusal> {
+    let mut voters = voters(view);
+    if !voters.contains(&node) {
+        return Ok(());
+    }
+
+    voters.retain(|voter| *voter != node);
+    if voters.is_empty() {
+        return Err(OperatorRefusal::LastVoter(view.name(node)));
+    }
+
+    let needed = voters.len() / 2 + 1;
+    let (heard, silent): (Vec<_>, Vec<_>) = voters.iter().partition(|voter| is_running(view, me, **voter));
+    if heard.len() >= needed {
+        return Ok(());
+    }
+
+    require_first_reports(view)?;
+    let names = |nodes: Vec<NodeId>| nodes.into_iter().map(|node| view.name(node)).collect();
+    Err(OperatorRefusal::RemovalEndsQuorum {
+        node: view.name(node),
+        heard: names(heard),
+        silent: names(silent),
+        needed,
+    })
+}
+
+/// Checks that the voters with other certificates are a quorum of all voters. A voter whose certificate is withdrawn
+/// still counts for the size of the quorum.
+pub(crate) fn check_withdrawal(
+    view: &View<'_>,
+    me: NodeId,
+    serial: &CertificateSerial,
+    is_used_by_leader: bool,
+) -> Result<(), OperatorRefusal> {
+    let uses_certificate = |voter: NodeId| {
+        if voter == me {
+            return is_used_by_leader;
+        }
+        let certificate = view.contact(voter).heard().and_then(|report| report.certificate.as_ref());
+        certificate.is_some_and(|certificate| certificate.serial == *serial)
+    };
+
+    let voters = voters(view);
+    let remaining = voters.iter().filter(|voter| is_running(view, me, **voter) && !uses_certificate(**voter));
+    if remaining.count() > voters.len() / 2 {
+        return Ok(());
+    }
+
+    require_first_reports(view)?;
+    match voters.into_iter().find(|voter| uses_certificate(*voter)) {
+        Some(voter) => Err(OperatorRefusal::WithdrawalEndsQuorum(view.name(voter))),
+        // The quorum rests on voters whose reports are missing, and the certificate may be theirs.
+        None => Err(OperatorRefusal::NotDone),
+    }
+}
+
+/// Returns the voters of the consensus. A removed voter is among them until it has left.
+fn voters(view: &View<'_>) -> Vec<NodeId> {
+    if view.index.voters.is_empty() {
+        view.voters().map(|node| node.id).collect()
+    } else {
+        view.index.voters.iter().copied().collect()
+    }
+}
+
+fn is_running(view: &View<'_>, me: NodeId, voter: NodeId) -> bool {
+    voter == me || view.contact(voter).is_heard()
+}
+
+fn require_first_reports(view: &View<'_>) -> Result<(), OperatorRefusal> {
+    match view.awaits(view.voters()) {
+        Some(_) => Err(OperatorRefusal::LeaderYoung),
+        None => Ok(()),
+    }
+}
