@@ -12,3 +12,4 @@ pub mod provider;
 pub mod random;
 pub mod sampler;
 pub mod wan;
+mod websocket;

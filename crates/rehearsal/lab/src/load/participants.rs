@@ -176,7 +176,8 @@ impl Participant {
         let mut request = format!("ws://{}{}", self.entry, self.path).into_client_request()?;
         request.headers_mut().insert("x-twinsite-trace", HeaderValue::from_static("1"));
         self.cookies.add_to(request.headers_mut());
-        let upgrade = tokio_tungstenite::client_async(request, stream);
+        let upgrade =
+            tokio_tungstenite::client_async_with_config(request, stream, Some(crate::websocket::config()));
         let (mut socket, answer) = timeout(silence_max, upgrade).await.map_err(late)??;
         self.cookies.store(answer.headers());
         let identity = http_client::identity(answer.headers());

@@ -2,6 +2,7 @@
 
 use super::instance::Instance;
 use super::rooms::RoomMembership;
+use crate::websocket;
 use futures_util::{SinkExt, StreamExt};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
@@ -10,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::protocol::Role;
 use tokio_tungstenite::tungstenite::{Error as WsError, Message, Utf8Bytes};
 
 /// The longest message of a participant, in bytes.
@@ -30,7 +31,7 @@ pub(super) async fn serve_participant(
 ) {
     let connection = presence.connection;
     if let Ok(Ok(upgraded)) = timeout(STALL_MAX, upgrade).await {
-        let config = WebSocketConfig::default()
+        let config = websocket::config()
             .max_message_size(Some(MESSAGE_BYTES_MAX))
             .max_frame_size(Some(MESSAGE_BYTES_MAX))
             .max_write_buffer_size(4 * 1024 * 1024);
@@ -46,7 +47,9 @@ pub(super) async fn serve_participant(
 /// Rejects a participant permanently. The meeting service treats a client without a readable session as a hijacker.
 pub(super) async fn reject(instance: Arc<Instance>, upgrade: OnUpgrade) {
     let Ok(Ok(upgraded)) = timeout(STALL_MAX, upgrade).await else { return };
-    let mut socket = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, None).await;
+    let mut socket =
+        WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(websocket::config()))
+            .await;
     let message = json!({"type": "rejected", "instance": instance.name});
     let _gone = send(&mut socket, Message::text(message.to_string())).await;
 }
