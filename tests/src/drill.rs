@@ -32,6 +32,7 @@ pub fn assert_drill_holds(report: &Value) {
     let timeline: Vec<_> =
         timeline.iter().map(|entry| format!("{} {}", entry["at_ms"], entry["what"])).collect();
     let found = format!("{:#}\n{audit:#}\n{}", report["broken"], timeline.join("\n"));
+    assert!(!found.contains(twinsite_lab::engine::UNORDERED_EXIT), "{found}");
     // Only a lab has these, and it does not probe the hosts of a routed address.
     let of_lab =
         ["two_hosts_ms", "dark_frames", "unreported_ms"].into_iter().filter(|harm| !audit[harm].is_null());

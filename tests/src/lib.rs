@@ -5,6 +5,7 @@
 #![allow(clippy::panic, reason = "a test's tools end the test")]
 
 mod drill;
+pub mod exits;
 mod lab_support;
 mod lone;
 mod machine;
@@ -27,6 +28,7 @@ pub use twinsite_test_support::{is_strict, pause_limit, require, require_file, s
 
 use serde_json::Value;
 use std::fs;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
@@ -37,6 +39,9 @@ use twinsite_lab::layout::{Layout, NodeLayout};
 use twinsite_lab::process::{Cluster, ClusterOptions, Launcher};
 use twinsite_model::{NodeName, Profile};
 
+/// Time in which a process must exit after the test has provoked that.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Path of the program: `TWINSITE_PROGRAM`, or else the one built in the same profile as this test.
 ///
 /// # Panics
@@ -45,11 +50,7 @@ pub fn program() -> PathBuf {
     let test = std::env::current_exe().unwrap_or_default();
     let folder = test.parent().and_then(Path::parent).unwrap_or(Path::new("."));
     let program = std::env::var_os("TWINSITE_PROGRAM").map_or_else(|| folder.join("twinsite"), PathBuf::from);
-    assert!(
-        program.exists(),
-        "{}: build it first: cargo build --profile quick --workspace",
-        program.display()
-    );
+    assert!(program.exists(), "{}: build it first: cargo build --workspace", program.display());
     program
 }
 
@@ -67,6 +68,11 @@ pub fn shell_lines(page: &str) -> impl Iterator<Item = &str> {
 /// Returns the timings for a test that works with any. With `lan`, a cluster needs the machine to itself.
 pub fn profile() -> Profile {
     if is_strict() { Profile::Lan } else { Profile::Wan }
+}
+
+/// One node and one meeting instance at each site, and the witness.
+pub fn smallest_shape() -> ClusterShape {
+    ClusterShape { nodes_per_site: 1, instances_per_site: 1, ..ClusterShape::default() }
 }
 
 /// Output and exit code of a command.
@@ -169,13 +175,21 @@ pub fn run_command_within(mut command: Command, limit: Duration) -> CommandOutpu
     CommandOutput::new(&output.unwrap_or_else(|error| panic!("{command:?}: {error}")))
 }
 
-/// A running cluster with an operator's client file.
+/// A running cluster with an operator's client file. Its test fails if a process exits without an order.
 pub struct TestCluster {
     pub cluster: Cluster,
     client: PathBuf,
 }
 
 impl TestCluster {
+    /// Starts the [smallest](smallest_shape) cluster that can fail over, with the default timings.
+    ///
+    /// # Panics
+    /// If it does not become healthy.
+    pub async fn start_small() -> Self {
+        Self::start_shaped(StoreChoice::Embedded, Profile::Wan, smallest_shape()).await
+    }
+
     /// Starts the standard cluster and waits until it is healthy.
     ///
     /// # Panics
@@ -298,35 +312,72 @@ impl TestCluster {
         retry(what, timeout, || self.ask(&["status", "--json"]).json_if(&wanted))
     }
 
-    /// Waits until `status` meets a condition, and restarts exited processes like a supervisor.
+    /// Starts every process that the test has ended.
     ///
     /// # Panics
-    /// If it times out.
-    pub fn wait_supervised(
-        &mut self,
-        what: &str,
-        timeout: Duration,
-        wanted: impl Fn(&Value) -> bool,
-    ) -> Value {
-        retry(what, timeout, || {
-            self.start_missing();
-            self.ask(&["status", "--json"]).json_if(&wanted)
-        })
-    }
-
-    /// Starts every process that is not running.
-    ///
-    /// # Panics
-    /// If a process cannot be started.
+    /// If a process cannot be started, or has exited by itself.
     pub fn start_missing(&mut self) {
+        self.assert_no_unordered_exit();
         for process in self.cluster.processes() {
             self.cluster.start_process(&process).unwrap_or_else(|error| panic!("{error}"));
         }
     }
 
+    /// Waits until a process exits by itself, which the test has provoked.
+    ///
+    /// # Panics
+    /// If it keeps running, or another process has exited.
+    #[track_caller]
+    pub fn expect_exit(&mut self, process: &ProcessName) {
+        wait_until("the exit", EXIT_TIMEOUT, || !self.cluster.runs(process));
+
+        let exits = self.cluster.take_unordered_exits();
+        assert!(exits.iter().all(|exit| exit.process == *process), "{exits:?}");
+    }
+
+    /// Checks that another program of the test has killed every node, and that no node had exited before that.
+    ///
+    /// # Panics
+    /// If any exit has another cause.
+    pub fn expect_all_nodes_killed(&mut self) {
+        let nodes = self.cluster.layout().nodes.clone();
+        for node in &nodes {
+            wait_until("the exit", EXIT_TIMEOUT, || !self.cluster.runs(&Self::node(&node.name)));
+            exits::fail_for(&exits::in_logs(&self.cluster.directory().join(node.name.as_str()), false));
+        }
+
+        for exit in self.cluster.take_unordered_exits() {
+            let was_killed = exit.ended.signal() == Some(rustix::process::Signal::KILL.as_raw());
+            assert!(was_killed && matches!(exit.process, ProcessName::Node(_)), "{exit}");
+        }
+    }
+
+    /// Kills all processes, and waits for them.
+    ///
+    /// # Panics
+    /// If a process has exited by itself.
+    pub async fn stop(mut self) {
+        let all = self.cluster.processes();
+        self.cluster.kill_all(&all).await.unwrap_or_else(|error| panic!("{error}"));
+    }
+
+    fn assert_no_unordered_exit(&mut self) {
+        let exits = self.cluster.take_unordered_exits();
+        let described = exits
+            .iter()
+            .map(|exit| format!("{exit}:\n{}", exits::last_lines(&self.cluster.log(&exit.process))));
+        exits::fail_for(&described.collect::<Vec<_>>());
+    }
+
     /// A node's process.
     pub fn node(name: &NodeName) -> ProcessName {
         ProcessName::Node(name.clone())
+    }
+}
+
+impl Drop for TestCluster {
+    fn drop(&mut self) {
+        self.assert_no_unordered_exit();
     }
 }
 

@@ -1,6 +1,9 @@
 //! A cluster in network namespaces, started by `twinsite lab up`.
 
-use crate::{CommandOutput, in_namespace, metric, owner, program, retry, run, run_command, wait_until};
+use crate::{
+    CommandOutput, exits, in_namespace, metric, owner, program, retry, run, run_command, wait_until,
+};
+use parking_lot::Mutex;
 use serde_json::Value;
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
@@ -8,12 +11,14 @@ use std::process::Command;
 use std::time::Duration;
 use twinsite_lab::layout::{Layout, METRICS_PORT};
 
-/// A lab that is shut down on drop.
+/// A lab that is shut down on drop. Its test fails if a process exits without an order.
 pub struct PersistentLab {
     /// Its name, which is unique on this machine.
     pub name: String,
     /// The output of `lab up --json`.
     pub up: Value,
+    /// The nodes that the test has frozen. Their guardians may kill them.
+    frozen: Mutex<Vec<String>>,
 }
 
 impl PersistentLab {
@@ -29,7 +34,7 @@ impl PersistentLab {
         let mut command = Command::new(program());
         command.args(["lab", "up", "--embedded", "--json", "--name", &name]).args(options);
         command.envs(environment.iter().copied());
-        Self { up: run_command(command).assert_success().json(), name }
+        Self { up: run_command(command).assert_success().json(), name, frozen: Mutex::default() }
     }
 
     /// The network namespace of a host.
@@ -58,6 +63,9 @@ impl PersistentLab {
 
     /// Runs `twinsite lab VERB` for this lab.
     pub fn control(&self, verb: &str, arguments: &[&str]) -> CommandOutput {
+        if verb == "freeze" {
+            self.frozen.lock().extend(arguments.iter().map(ToString::to_string));
+        }
         run(&[&["lab", verb, "--name", &self.name], arguments].concat())
     }
 
@@ -120,6 +128,13 @@ impl PersistentLab {
 
 impl Drop for PersistentLab {
     fn drop(&mut self) {
+        let mut found = Vec::new();
+        for host in std::fs::read_dir(self.directory()).into_iter().flatten().flatten() {
+            let was_frozen = self.frozen.lock().iter().any(|node| host.file_name() == node.as_str());
+            found.extend(exits::in_logs(&host.path(), was_frozen));
+        }
+
         self.control("down", &[]);
+        exits::fail_for(&found);
     }
 }

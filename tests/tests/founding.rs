@@ -164,65 +164,78 @@ fn commands(heading: &str) -> Vec<String> {
     blocks.map(|block| block.split("```").next().unwrap_or(block).to_owned()).collect()
 }
 
-#[test]
-fn the_guide_leads_from_nothing_to_a_cluster() {
-    if !hosts::are_possible() {
-        return;
-    }
-    let hosts = Hosts::new();
-    let [_install, found, found_at_ovh, bring, start, ask] =
-        commands("## From servers to a cluster").try_into().unwrap();
-    hosts.check_the_files_for_ovh(&found_at_ovh);
-    hosts.run(DESK, &found);
-    hosts.run(DESK, &bring);
-    let modes = hosts.run(HOSTS[0], "cd /etc/twinsite && stat --format=%a . node.toml credentials/node.key");
-    assert_eq!(modes, "750\n644\n600\n", "the service reads its configuration, and only root reads the key");
-    let status = hosts.start_all(&start, &ask);
-    assert_eq!(status["nodes"].as_array().map(Vec::len), Some(5), "{status:#}");
-    assert!(hosts.run(DESK, &ask).contains("public"));
+mod sample {
+    use super::*;
 
-    hosts.try_the_network("10.2.0.1");
+    #[test]
+    fn the_guide_leads_from_nothing_to_a_cluster() {
+        if !hosts::are_possible() {
+            return;
+        }
+        let hosts = Hosts::new();
+        let [_install, found, found_at_ovh, bring, start, ask] =
+            commands("## From servers to a cluster").try_into().unwrap();
+        hosts.check_the_files_for_ovh(&found_at_ovh);
+        hosts.run(DESK, &found);
+        hosts.run(DESK, &bring);
+        let modes =
+            hosts.run(HOSTS[0], "cd /etc/twinsite && stat --format=%a . node.toml credentials/node.key");
+        assert_eq!(
+            modes, "750\n644\n600\n",
+            "the service reads its configuration, and only root reads the key"
+        );
+        let status = hosts.start_all(&start, &ask);
+        assert_eq!(status["nodes"].as_array().map(Vec::len), Some(5), "{status:#}");
+        assert!(hosts.run(DESK, &ask).contains("public"));
 
-    hosts.check_the_running_cluster(&status);
-    hosts.remove_bootstrap();
+        hosts.try_the_network("10.2.0.1");
 
-    // An invited host creates its own key, here on a machine that already has one.
-    let invite = format!("twinsite invite sbg-2 --folder meet --listen {DESK} --for 30s");
-    let invited = hosts.invite(&invite, |join| {
-        let refused = hosts.shell("10.2.0.2", join);
-        assert!(String::from_utf8_lossy(&refused.stderr).contains("--replace"), "{refused:?}");
-        hosts
-            .run("10.2.0.2", &format!("{join} --replace && twinsite check --config /etc/twinsite/node.toml"));
-    });
-    assert!(invited.contains("sbg-2 has its files"), "{invited}");
+        hosts.check_the_running_cluster(&status);
+        hosts.remove_bootstrap();
 
-    // A viewer can read, but cannot make changes.
-    hosts.run(DESK, "twinsite credentials issue eva --role viewer --folder meet");
-    let client = "--client meet/people/eva/client.toml";
-    hosts.run(DESK, &format!("twinsite status {client} && twinsite switchover --to sbg --plan {client}"));
-    let refused = hosts.shell(DESK, &format!("twinsite pause --for 1m {client}"));
-    let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(refused.status.code() == Some(1) && stderr.contains("viewer eva may not do this"), "{stderr}");
+        // An invited host creates its own key, here on a machine that already has one.
+        let invite = format!("twinsite invite sbg-2 --folder meet --listen {DESK} --for 30s");
+        let invited = hosts.invite(&invite, |join| {
+            let refused = hosts.shell("10.2.0.2", join);
+            assert!(String::from_utf8_lossy(&refused.stderr).contains("--replace"), "{refused:?}");
+            hosts.run(
+                "10.2.0.2",
+                &format!("{join} --replace && twinsite check --config /etc/twinsite/node.toml"),
+            );
+        });
+        assert!(invited.contains("sbg-2 has its files"), "{invited}");
 
-    hosts.run(DESK, "cp -r meet/hosts/sbg-2 removed");
-    hosts.replace_sbg_2(&start);
-    hosts.withdraw_eva_and_back_up();
+        // A viewer can read, but cannot make changes.
+        hosts.run(DESK, "twinsite credentials issue eva --role viewer --folder meet");
+        let client = "--client meet/people/eva/client.toml";
+        hosts.run(DESK, &format!("twinsite status {client} && twinsite switchover --to sbg --plan {client}"));
+        let refused = hosts.shell(DESK, &format!("twinsite pause --for 1m {client}"));
+        let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
+        assert!(
+            refused.status.code() == Some(1) && stderr.contains("viewer eva may not do this"),
+            "{stderr}"
+        );
 
-    // All hosts are lost, and only the cluster's folder remains.
-    let owner = |status: &Value| status["floating_ips"][0]["owner"]["token"].to_string();
-    for host in HOSTS {
-        hosts.lose(host);
-    }
-    hosts.run(DESK, "twinsite restore --folder meet");
-    hosts.run(DESK, &bring);
-    let after = hosts.start_all(&start, &ask);
-    assert!(
-        owner(&after) > owner(&status),
-        "the restored cluster must have a newer token than the former one: {after:#}"
-    );
-    for (files, reason) in [("meet/people/eva", "withdrawn"), ("removed", "removed")] {
-        let refused = hosts.shell(DESK, &format!("twinsite spec show --client {files}/client.toml"));
-        let stderr = String::from_utf8_lossy(&refused.stderr);
-        assert!(!refused.status.success() && stderr.contains(&format!("was {reason}")), "{refused:?}");
+        hosts.run(DESK, "cp -r meet/hosts/sbg-2 removed");
+        hosts.replace_sbg_2(&start);
+        hosts.withdraw_eva_and_back_up();
+
+        // All hosts are lost, and only the cluster's folder remains.
+        let owner = |status: &Value| status["floating_ips"][0]["owner"]["token"].to_string();
+        for host in HOSTS {
+            hosts.lose(host);
+        }
+        hosts.run(DESK, "twinsite restore --folder meet");
+        hosts.run(DESK, &bring);
+        let after = hosts.start_all(&start, &ask);
+        assert!(
+            owner(&after) > owner(&status),
+            "the restored cluster must have a newer token than the former one: {after:#}"
+        );
+        for (files, reason) in [("meet/people/eva", "withdrawn"), ("removed", "removed")] {
+            let refused = hosts.shell(DESK, &format!("twinsite spec show --client {files}/client.toml"));
+            let stderr = String::from_utf8_lossy(&refused.stderr);
+            assert!(!refused.status.success() && stderr.contains(&format!("was {reason}")), "{refused:?}");
+        }
     }
 }

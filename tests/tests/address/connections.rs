@@ -1,5 +1,6 @@
 //! The effect on idle clients when a floating IP moves between hosts, in a lab with wide-area timings.
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -8,13 +9,17 @@ use std::time::{Duration, Instant};
 use twinsite_drill::scenario::topology::{ClusterShape, NetworkMode, StoreChoice};
 use twinsite_lab::layout::Layout;
 use twinsite_model::Profile;
-use twinsite_tests::{PersistentLab, in_namespace, lab_is_possible, owner, time_limit, wait_until};
+use twinsite_tests::{
+    PersistentLab, in_namespace, is_reporting, lab_is_possible, owner, time_limit, wait_until,
+};
 
 const SOON: Duration = Duration::from_secs(60);
 /// Time from the loss of a host until its clients are reset.
 const RESET_MAX: Duration = Duration::from_secs(13);
 /// A close frame with the status 1012, "Service Restart", as a server sends it.
 const SERVICE_RESTART: [u8; 4] = [0x88, 0x02, 0x03, 0xf4];
+
+const ROOM_SIZE: usize = 100;
 
 /// A cluster in a lab, with its addresses.
 struct LabFixture {
@@ -43,12 +48,13 @@ impl LabFixture {
     }
 
     /// A participant's WebSocket through the floating IP.
-    fn participant(&self) -> TcpStream {
+    fn participant(&self, number: usize) -> TcpStream {
+        let room = number / ROOM_SIZE;
         let floating = self.layout.floating;
         self.as_client(move || {
             let mut stream = TcpStream::connect_timeout(&floating, SOON).unwrap();
             let request = format!(
-                "GET /socket.io/?EIO=4&transport=websocket&roomId=quiet&peerId=p1 HTTP/1.1\r\nHost: {floating}\r\n\
+                "GET /socket.io/?EIO=4&transport=websocket&roomId={room}&peerId=p{number} HTTP/1.1\r\nHost: {floating}\r\n\
                  Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
                  Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
             );
@@ -101,7 +107,7 @@ fn a_participant_of_a_lost_host_is_reset_by_the_next_owner() {
     {
         let running = LabFixture::start(&[("TWINSITE_TICKLE_ACKS", setting)]);
         let lost = running.lab.owner();
-        let participant = running.participant();
+        let participant = running.participant(0);
         running.lab.wait_for_replicated_connections(&running.layout, &lost);
         running.lab.done("cut", &[&lost]);
         let cut = Instant::now();
@@ -134,7 +140,7 @@ fn a_participant_is_notified_of_a_planned_move() {
     wait_until("the node's last report has expired", SOON, || !is_ready());
     running.lab.done("start", &[to]);
     wait_until("the node is ready", SOON, is_ready);
-    let participant = running.participant();
+    let participant = running.participant(0);
     let listening = thread::spawn(move || listen(participant, SOON));
     running.lab.ask(&["switchover", "--to", to]).assert_success();
     let (heard, end) = listening.join().unwrap();
@@ -165,4 +171,36 @@ fn an_address_conflict_is_reported() {
         .wait("the foreign host is found", |status| status["floating_ips"][0]["stranger"] == *hardware);
     let output = running.lab.ask(&["status"]).out;
     assert!(output.contains("CONFLICT") && output.contains(&hardware), "{output}; {moved:?}");
+}
+
+mod sample {
+    use super::*;
+
+    /// Opening the connections takes every core.
+    mod alone {
+        use super::*;
+
+        /// Closing these connections takes longer than the guardian's slack.
+        #[test]
+        fn a_busy_owner_outlives_the_end_of_its_lease() {
+            const CONNECTIONS: usize = 4_000;
+            if !lab_is_possible() {
+                return;
+            }
+            let files = getrlimit(Resource::Nofile);
+            setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
+
+            let running = LabFixture::start(&[]);
+            let busy = running.lab.owner();
+            let _participants: Vec<_> = (0..CONNECTIONS).map(|number| running.participant(number)).collect();
+
+            running.lab.done("cut", &[&busy]);
+            running.lab.wait("another owner", |status| owner(status).is_some_and(|owner| owner != busy));
+            let sockets = format!("ss --tcp --no-header state established src {}", running.layout.floating);
+            wait_until("the connections are closed", SOON, || running.lab.run_on(&busy, &sockets).is_empty());
+
+            running.lab.done("cut", &[&busy, "--heal"]);
+            running.lab.wait("the former owner", |status| is_reporting(status, &busy));
+        }
+    }
 }

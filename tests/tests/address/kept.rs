@@ -107,27 +107,22 @@ fn connections_outlast_moves(is_ipv6: bool, is_routed: bool) {
 }
 
 #[test]
-fn connections_outlast_moves_of_an_ipv4_address() {
-    connections_outlast_moves(false, false);
-}
-
-#[test]
 fn connections_outlast_moves_of_a_routed_ipv6_address() {
     connections_outlast_moves(true, true);
 }
 
 #[test]
-fn rare_connections_outlast_moves_of_an_ipv6_address() {
+fn connections_outlast_moves_of_an_ipv6_address() {
     connections_outlast_moves(true, false);
 }
 
 #[test]
-fn rare_connections_outlast_moves_of_a_routed_ipv4_address() {
+fn connections_outlast_moves_of_a_routed_ipv4_address() {
     connections_outlast_moves(false, true);
 }
 
 #[test]
-fn rare_requests_that_begin_during_a_move_are_answered() {
+fn requests_that_begin_during_a_move_are_answered() {
     let Some(fixture) = start(false, false, 1) else { return };
     let server = SocketAddr::new(fixture.clients.server.ip(), HTTP_PORT);
     let moves = || ["sbg-1", "gra-1"].repeat(5).into_iter().for_each(|node| fixture.switch_to(node));
@@ -166,4 +161,13 @@ fn connections_outlast_a_provider_that_is_slower_than_its_timeout() {
     spec.floating_ips[0].sites.remove(0);
     fixture.lab.apply(&spec);
     wait_until("the removal of the address", SOON, || !has_address());
+}
+
+mod sample {
+    use super::*;
+
+    #[test]
+    fn connections_outlast_moves_of_an_ipv4_address() {
+        connections_outlast_moves(false, false);
+    }
 }

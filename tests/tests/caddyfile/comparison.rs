@@ -131,64 +131,6 @@ impl Drop for Caddy {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn caddy_and_twinsite_answer_alike() {
-    // The allowed differences are those of one release.
-    if !Command::new("caddy")
-        .arg("version")
-        .output()
-        .is_ok_and(|version| String::from_utf8_lossy(&version.stdout).contains("2.6."))
-    {
-        return skip("caddy 2.6 is not installed");
-    }
-    let shape = ClusterShape {
-        nodes_per_site: 1,
-        instances_per_site: 1,
-        announce: AnnounceMode::Site,
-        ..ClusterShape::default()
-    };
-    let lab = TestCluster::start_shaped(StoreChoice::Embedded, Profile::Wan, shape).await;
-    let (floating, beside) = (lab.cluster.layout().floating.ip(), lab.cluster.layout().client(0));
-    let environment = Environment::new("http");
-    let (mut unexpected, mut seen) = (Vec::new(), BTreeSet::new());
-    for file in caddyfiles() {
-        let _caddy = environment.start_caddy(&file, beside);
-        environment.start_twinsite(&file, &lab);
-        let text = fs::read_to_string(&file).unwrap();
-        let cases: Vec<_> = Case::all_in(COMMON_REQUESTS).chain(Case::all_in(&text)).collect();
-        assert_eq!(cases.len(), 50, "{}", file.display());
-        for case in cases {
-            let (caddy, twinsite) = (environment.observe(case, beside), environment.observe(case, floating));
-            let fields: BTreeSet<_> = caddy.keys().chain(twinsite.keys()).collect();
-            for field in fields.into_iter().filter(|field| caddy.get(*field) != twinsite.get(*field)) {
-                let mismatch = Mismatch { case, field, caddy: &caddy, twinsite: &twinsite };
-                if let Some(difference) = DIFFERENCES.iter().find(|difference| (difference.covers)(&mismatch))
-                {
-                    seen.insert(difference.name);
-                } else {
-                    let [caddy, twinsite] =
-                        [&caddy, &twinsite].map(|all| all.get(field).map(|value| format!("{value:.100}")));
-                    let name = file.file_stem().unwrap().display();
-                    unexpected
-                        .push(format!("{name}: {}: {field}: Caddy {caddy:?}, twinsite {twinsite:?}", case.0));
-                }
-            }
-        }
-    }
-    assert!(unexpected.is_empty(), "{}", unexpected.join("\n"));
-    for difference in DIFFERENCES {
-        assert!(seen.contains(difference.name), "no request shows the difference `{}`", difference.name);
-    }
-}
-
-#[test]
-fn each_allowed_difference_is_documented() {
-    let page = include_str!("../../../docs/guides/migration.md");
-    for difference in DIFFERENCES {
-        assert!(page.contains(&format!("\n| {} |", difference.name)), "{}", difference.name);
-    }
-}
-
 #[test]
 fn with_https_each_file_orders_certificates_for_port_443() {
     let environment = Environment::new("https");
@@ -202,5 +144,71 @@ fn with_https_each_file_orders_certificates_for_port_443() {
             "{adapted:?}"
         );
         assert!(!format!("{adapted:?}").contains("c2VjcmV0"), "a secret is shown: {adapted:?}");
+    }
+}
+
+mod sample {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn caddy_and_twinsite_answer_alike() {
+        // The allowed differences are those of one release.
+        if !Command::new("caddy")
+            .arg("version")
+            .output()
+            .is_ok_and(|version| String::from_utf8_lossy(&version.stdout).contains("2.6."))
+        {
+            return skip("caddy 2.6 is not installed");
+        }
+        let shape = ClusterShape {
+            nodes_per_site: 1,
+            instances_per_site: 1,
+            announce: AnnounceMode::Site,
+            ..ClusterShape::default()
+        };
+        let lab = TestCluster::start_shaped(StoreChoice::Embedded, Profile::Wan, shape).await;
+        let (floating, beside) = (lab.cluster.layout().floating.ip(), lab.cluster.layout().client(0));
+        let environment = Environment::new("http");
+        let (mut unexpected, mut seen) = (Vec::new(), BTreeSet::new());
+        for file in caddyfiles() {
+            let _caddy = environment.start_caddy(&file, beside);
+            environment.start_twinsite(&file, &lab);
+            let text = fs::read_to_string(&file).unwrap();
+            let cases: Vec<_> = Case::all_in(COMMON_REQUESTS).chain(Case::all_in(&text)).collect();
+            assert_eq!(cases.len(), 50, "{}", file.display());
+            for case in cases {
+                let (caddy, twinsite) =
+                    (environment.observe(case, beside), environment.observe(case, floating));
+                let fields: BTreeSet<_> = caddy.keys().chain(twinsite.keys()).collect();
+                for field in fields.into_iter().filter(|field| caddy.get(*field) != twinsite.get(*field)) {
+                    let mismatch = Mismatch { case, field, caddy: &caddy, twinsite: &twinsite };
+                    if let Some(difference) =
+                        DIFFERENCES.iter().find(|difference| (difference.covers)(&mismatch))
+                    {
+                        seen.insert(difference.name);
+                    } else {
+                        let [caddy, twinsite] = [&caddy, &twinsite]
+                            .map(|all| all.get(field).map(|value| format!("{value:.100}")));
+                        let name = file.file_stem().unwrap().display();
+                        unexpected.push(format!(
+                            "{name}: {}: {field}: Caddy {caddy:?}, twinsite {twinsite:?}",
+                            case.0
+                        ));
+                    }
+                }
+            }
+        }
+        assert!(unexpected.is_empty(), "{}", unexpected.join("\n"));
+        for difference in DIFFERENCES {
+            assert!(seen.contains(difference.name), "no request shows the difference `{}`", difference.name);
+        }
+    }
+
+    #[test]
+    fn each_allowed_difference_is_documented() {
+        let page = include_str!("../../../docs/guides/migration.md");
+        for difference in DIFFERENCES {
+            assert!(page.contains(&format!("\n| {} |", difference.name)), "{}", difference.name);
+        }
     }
 }

@@ -64,7 +64,7 @@ async fn a_watch_delivers_each_change_once_while_nodes_die() {
     let truth = changes(&lab.client(&witness), begin, seen.last().unwrap().0).await;
     assert!(seen.is_sorted_by(|earlier, later| earlier.0 < later.0), "a revision came twice, or too late");
     assert_eq!(seen, truth);
-    lab.cluster.stop().await;
+    lab.stop().await;
 }
 
 /// The cases share one cluster. The last one destroys it.
@@ -116,7 +116,7 @@ async fn status_reports_a_missing_quorum_first(mut lab: TestCluster) {
         .unwrap();
     let nobody = lab.ask(&["status"]);
     assert_eq!(nobody.code, 4, "{nobody:?}");
-    lab.cluster.stop().await;
+    lab.stop().await;
 }
 
 pub(crate) async fn channel(lab: &TestCluster, node: &NodeLayout) -> Channel {

@@ -6,9 +6,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 use twinsite_drill::process_name::ProcessName;
-use twinsite_drill::scenario::topology::{ClusterShape, StoreChoice};
 use twinsite_lab::layout::METRICS_PORT;
-use twinsite_model::{ClusterName, Profile};
+use twinsite_model::ClusterName;
 use twinsite_pki::CertificateAuthority;
 use twinsite_tests::{LoneNode, TestCluster, http_get, is_reporting, skip, wait_until};
 
@@ -171,15 +170,14 @@ fn start_nodes(lab: &mut TestCluster, names: &[&str]) {
 /// Waits until a node has exited with this text in its log.
 fn wait_for_exit(lab: &mut TestCluster, name: &str, text: &str) {
     let process = TestCluster::node(&name.parse().unwrap());
-    wait_until("the node exits", SOON, || !lab.cluster.runs(&process));
+    lab.expect_exit(&process);
     let log = fs::read_to_string(lab.cluster.log(&process)).unwrap();
     assert!(log.contains(text) && log.contains("twinsite members replace"), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_founder_without_its_disk_hides_no_second_history() {
-    let shape = ClusterShape { nodes_per_site: 1, instances_per_site: 1, ..ClusterShape::default() };
-    let mut lab = TestCluster::start_shaped(StoreChoice::Embedded, Profile::Wan, shape).await;
+    let mut lab = TestCluster::start_small().await;
     // Two nodes found the cluster without the witness, and acknowledge a change.
     lose_disks(&mut lab, &["gra-1", "sbg-1", "wit-1"]).await;
     start_nodes(&mut lab, &["gra-1", "sbg-1"]);
@@ -202,7 +200,7 @@ async fn a_founder_without_its_disk_hides_no_second_history() {
     wait_for_exit(&mut lab, "sbg-1", "founded twice: this data directory may have the only real history");
     wait_until("the alarm", SOON, || lab.ask(&["status"]).out.contains("sbg-1 has another history"));
     lab.wait("sbg-1 is not counted", SOON, |status| !is_reporting(status, "sbg-1"));
-    lab.cluster.stop().await;
+    lab.stop().await;
 }
 
 #[test]
@@ -217,7 +215,7 @@ fn a_damaged_recovery_note() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_data_directory_from_an_old_backup_is_named_as_the_cause() {
-    let mut lab = TestCluster::start(StoreChoice::Embedded).await;
+    let mut lab = TestCluster::start_small().await;
     let node = lab.cluster.layout().nodes.last().unwrap().clone();
     let process = TestCluster::node(&node.name);
     let data = lab.cluster.directory().join(node.name.as_str()).join("data");
@@ -240,5 +238,5 @@ async fn a_data_directory_from_an_old_backup_is_named_as_the_cause() {
     wait_until("the node names the cause", SOON, || {
         ready((node.ip, METRICS_PORT).into()).contains("an old copy")
     });
-    lab.cluster.stop().await;
+    lab.stop().await;
 }

@@ -69,6 +69,6 @@ async fn the_owner_keeps_its_address_while_all_processors_are_busy() {
     for ((lab, before), failures) in labs.into_iter().zip(before).zip(failures) {
         let profile = lab.cluster.layout().profile;
         assert_eq!((token(&lab), failures), (before, 0), "{profile}: {}", lab.ask(&["events"]).out);
-        lab.cluster.stop().await;
+        lab.stop().await;
     }
 }

@@ -1,10 +1,8 @@
 //! A cluster's certificates over the years: all clocks are advanced, and the cluster folder renews the
 //! certificates in time.
 
-use rustix::process::Signal;
 use serde_json::Value;
 use std::fs;
-use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -13,7 +11,8 @@ use twinsite_lab::layout::{Layout, METRICS_PORT};
 use twinsite_lab::process::LoopbackBlock;
 use twinsite_model::{Profile, Timing};
 use twinsite_tests::{
-    CommandOutput, count, http_get, http_ok, owner, program, require_file, retry, run_command, wait_until,
+    CommandOutput, count, exits, http_get, http_ok, owner, program, require_file, retry, run_command,
+    wait_until,
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -107,16 +106,6 @@ impl FakeClockCluster {
         self.processes.retain(|(known, _)| !known.starts_with(name));
     }
 
-    /// Starts a node again after SIGKILL, as systemd does. A node that has crashed stays down.
-    fn restart_if_killed(&mut self, name: &str) {
-        let mut processes = self.processes.iter_mut().filter(|(known, _)| known == name);
-        let exit = processes.find_map(|(_, process)| process.try_wait().unwrap());
-        if exit.is_some_and(|exit| exit.signal() == Some(Signal::KILL.as_raw())) {
-            self.kill_node(name);
-            self.start_node(name);
-        }
-    }
-
     fn ask(&self, arguments: &[&str]) -> CommandOutput {
         let client = self.path("meet/people/admin/client.toml").display().to_string();
         run_command(self.command(&[arguments, &["--client", &client]].concat()))
@@ -158,9 +147,7 @@ impl Drop for FakeClockCluster {
     #[allow(clippy::print_stdout, reason = "the logs explain a failed test")]
     fn drop(&mut self) {
         for (name, _) in self.processes.iter().filter(|_| std::thread::panicking()) {
-            let log = fs::read_to_string(self.path(&format!("{name}.log"))).unwrap_or_default();
-            let lines: Vec<_> = log.lines().collect();
-            println!("--- {name}\n{}", lines[lines.len().saturating_sub(10)..].join("\n"));
+            println!("--- {name}\n{}", exits::last_lines(&self.path(&format!("{name}.log"))));
         }
         for (_, process) in &mut self.processes {
             process.kill().ok();
@@ -170,6 +157,7 @@ impl Drop for FakeClockCluster {
                 fs::remove_file(format!("/dev/shm/{name}_{}", process.id())).ok();
             }
         }
+        exits::fail_for(&exits::in_logs(self.folder.path(), false));
     }
 }
 
@@ -216,8 +204,6 @@ fn a_cluster_outlives_its_certificates_and_its_authority() {
     years.kill_node("sbg-1");
     years.kill_node("wit-1");
     retry("the right cause", SOON, || {
-        // The guardian kills an owner that stalls at the end of its lease.
-        years.restart_if_killed("gra-1");
         let page = http_get((years.layout.nodes[0].ip, METRICS_PORT).into(), "/ready").unwrap_or_default();
         if page.contains("no other node is reached") { Ok(()) } else { Err(page) }
     });

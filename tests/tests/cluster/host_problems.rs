@@ -49,7 +49,7 @@ fn length(path: &Path) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_floating_port_in_use() {
-    let mut lab = TestCluster::start(StoreChoice::Embedded).await;
+    let mut lab = TestCluster::start_small().await;
     let layout = lab.cluster.layout().clone();
     let all = lab.cluster.processes();
     lab.cluster.kill_all(&all).await.unwrap();
@@ -71,7 +71,7 @@ async fn a_floating_port_in_use() {
     // Freeing the port is the only repair needed.
     lab.wait("the address is held", SOON, |status| owner(status).is_some() && all_are_reporting(status));
     retry(&address, SOON, || std::net::TcpStream::connect(layout.floating));
-    lab.cluster.stop().await;
+    lab.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -115,7 +115,7 @@ async fn a_node_without_a_valid_certificate() {
     }
     lab.cluster.start_process(&process).unwrap();
     lab.wait("it is one of them again", SOON, all_are_reporting);
-    lab.cluster.stop().await;
+    lab.stop().await;
 }
 
 /// A small tmpfs, unmounted on drop.
@@ -149,7 +149,7 @@ impl Drop for SmallDisk {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_that_fills_while_the_node_runs() {
-    let mut lab = TestCluster::start(StoreChoice::Embedded).await;
+    let mut lab = TestCluster::start_small().await;
     let layout = lab.cluster.layout().clone();
     let before = lab.wait("all is well", SOON, all_are_reporting);
     let holder = owner(&before).unwrap();
@@ -168,7 +168,7 @@ async fn a_disk_that_fills_while_the_node_runs() {
     let size: u64 = files(&kept).iter().map(|file| fs::metadata(file).unwrap().len()).sum();
     let Some(disk) = SmallDisk::mount(&data, size / 1024 + 1_024) else {
         skip("mounting a small file system needs root");
-        lab.cluster.stop().await;
+        lab.stop().await;
         return;
     };
     copy(&kept, &data);
@@ -190,6 +190,7 @@ async fn a_disk_that_fills_while_the_node_runs() {
         client.resume().await.expect("the others go on");
         assert!(Instant::now() < deadline, "it runs on with a full disk");
     }
+    lab.expect_exit(&process);
     let log_text = fs::read_to_string(log(&lab, &place)).unwrap();
     let messages: Vec<_> = log_text[beyond..].lines().filter(|line| line.starts_with("twinsite: ")).collect();
     let [line] = messages.as_slice() else { panic!("one line, please: {}", &log_text[beyond..]) };
@@ -205,7 +206,7 @@ async fn a_disk_that_fills_while_the_node_runs() {
     let status = lab.wait("it is back with all its data", SOON, all_are_reporting);
     let found = status["upstreams"].as_array().unwrap().iter().find(|one| one["name"] == upstream).unwrap();
     assert_eq!(found["drain"], drain, "{status:#}");
-    lab.cluster.stop().await;
+    lab.stop().await;
     drop(disk);
 }
 

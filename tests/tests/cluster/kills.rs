@@ -21,14 +21,6 @@ async fn kills_lose_no_acknowledged_command() {
     kill_again_and_again(StoreChoice::Embedded, 0x7415_17e5).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kills_lose_no_acknowledged_command_with_redis() {
-    if require("redis-server").is_none() {
-        return;
-    }
-    kill_again_and_again(StoreChoice::OwnRedis, 0x7265_6469).await;
-}
-
 async fn kill_again_and_again(store: StoreChoice, seed: u64) {
     let mut lab = TestCluster::start(store).await;
     let mut random = fastrand::Rng::with_seed(seed);
@@ -55,7 +47,7 @@ async fn kill_again_and_again(store: StoreChoice, seed: u64) {
         // A retry after the restart would hide a lost command.
         writers.shutdown().await;
         lab.start_missing();
-        lab.wait_supervised(&what, BACK, |status| {
+        lab.wait(&what, BACK, |status| {
             owner(status).is_some()
                 && status["nodes"]
                     .as_array()
@@ -78,7 +70,7 @@ async fn kill_again_and_again(store: StoreChoice, seed: u64) {
             );
         }
     }
-    lab.cluster.stop().await;
+    lab.stop().await;
 }
 
 /// A number that only grows. The cluster stores it as the minutes until the deadline of an upstream's drain.
@@ -192,5 +184,17 @@ fn assert_grown(before: &v1::State, after: &v1::State, what: &str) {
     for outage in before.outages.iter().filter(|outage| outage.began_ms >= oldest) {
         let is_kept = after.outages.iter().any(|it| it.began_ms == outage.began_ms);
         assert!(is_kept, "{what}: {outage:?} is not in {:?}", after.outages);
+    }
+}
+
+mod sample {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn kills_lose_no_acknowledged_command_with_redis() {
+        if require("redis-server").is_none() {
+            return;
+        }
+        kill_again_and_again(StoreChoice::OwnRedis, 0x7265_6469).await;
     }
 }

@@ -37,50 +37,6 @@ fn is_ready(lab: &TestCluster, node: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removal_keeps_the_quorum_and_revokes_access() {
-    let mut lab = TestCluster::start_with(StoreChoice::Embedded, Profile::Wan).await;
-    assert!(is_ready(&lab, "gra-2"));
-
-    // The node keeps running after its removal. Its certificate is valid, but no longer grants access.
-    ask_as(&lab, "gra-2", &["pause", "--for", "1m"]).assert_success();
-    assert_eq!(lab.ask(&["resume"]).code, 0);
-    lab.ask(&["members", "remove", "gra-2"]).assert_success();
-    assert!(
-        members(&lab).iter().all(|member| member["name"] != "gra-2"),
-        "the command returned before it was done"
-    );
-    for command in [&["pause", "--for", "1m"][..], &["switchover", "--to", "sbg"], &["status"]] {
-        ask_as(&lab, "gra-2", command).assert_one_line(&["was removed from the cluster"]);
-    }
-    wait_until("the removed node is not ready", SOON, || !is_ready(&lab, "gra-2"));
-    let log = lab.cluster.log(&TestCluster::node(&name("gra-2")));
-    wait_until("the removed node logs the remedy", SOON, || {
-        fs::read_to_string(&log).unwrap().contains("removed from the cluster: stop this node")
-    });
-
-    // One of the four remaining nodes is lost. Only removals that keep a quorum are allowed.
-    lab.cluster.kill(&TestCluster::node(&name("sbg-2"))).await.unwrap();
-    wait_until("sbg-2 is not heard", SOON, || {
-        members(&lab).iter().any(|member| member["name"] == "sbg-2" && member["heard"] == false)
-    });
-    let output = lab.ask(&["members", "remove", "wit-1"]);
-    assert_eq!(output.code, 0, "three remain, and two report: {output:?}");
-    let refused = lab.ask(&["members", "remove", "sbg-1"]);
-    refused.assert_one_line(&["sbg-1 cannot be removed", "lose its quorum", "Not heard: sbg-2"]);
-    lab.ask(&["members", "remove", "sbg-2"]).assert_success();
-
-    // Remove the address's owner, which is also the leader.
-    let status = lab.wait("an owner", SOON, |status| owner(status).is_some());
-    let gone = owner(&status).unwrap();
-    lab.ask(&["members", "lead", &gone]);
-    lab.ask(&["members", "remove", &gone]).assert_success();
-    lab.wait("another owner", SOON, |status| owner(status).is_some_and(|owner| owner != gone));
-    let left = members(&lab);
-    assert_eq!(left.len(), 1, "{left:?}");
-    lab.cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_id_in_use_is_refused_and_a_withdrawn_certificate_is_shut_out() {
     let lab = TestCluster::start_with(StoreChoice::Embedded, Profile::Wan).await;
     let fragment = lab.cluster.directory().join("copied.toml");
@@ -109,7 +65,7 @@ async fn an_id_in_use_is_refused_and_a_withdrawn_certificate_is_shut_out() {
     wait_until("wit-1 is shut out", SOON, || {
         members(&lab).iter().any(|member| member["name"] == "wit-1" && member["heard"] == false)
     });
-    lab.cluster.stop().await;
+    lab.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -126,5 +82,53 @@ async fn a_refused_removal_names_the_unreachable_voters() {
     lab.wait("the failover", SOON, |status| owner(status).is_some_and(|owner| owner.starts_with("sbg")));
     let refused = lab.ask(&["members", "remove", "sbg-2"]);
     refused.assert_one_line(&["lose its quorum", "heard are: sbg-1, wit-1. Not heard: gra-1, gra-2;"]);
-    lab.cluster.stop().await;
+    lab.stop().await;
+}
+
+mod sample {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_removal_keeps_the_quorum_and_revokes_access() {
+        let mut lab = TestCluster::start_with(StoreChoice::Embedded, Profile::Wan).await;
+        assert!(is_ready(&lab, "gra-2"));
+
+        // The node keeps running after its removal. Its certificate is valid, but no longer grants access.
+        ask_as(&lab, "gra-2", &["pause", "--for", "1m"]).assert_success();
+        assert_eq!(lab.ask(&["resume"]).code, 0);
+        lab.ask(&["members", "remove", "gra-2"]).assert_success();
+        assert!(
+            members(&lab).iter().all(|member| member["name"] != "gra-2"),
+            "the command returned before it was done"
+        );
+        for command in [&["pause", "--for", "1m"][..], &["switchover", "--to", "sbg"], &["status"]] {
+            ask_as(&lab, "gra-2", command).assert_one_line(&["was removed from the cluster"]);
+        }
+        wait_until("the removed node is not ready", SOON, || !is_ready(&lab, "gra-2"));
+        let log = lab.cluster.log(&TestCluster::node(&name("gra-2")));
+        wait_until("the removed node logs the remedy", SOON, || {
+            fs::read_to_string(&log).unwrap().contains("removed from the cluster: stop this node")
+        });
+
+        // One of the four remaining nodes is lost. Only removals that keep a quorum are allowed.
+        lab.cluster.kill(&TestCluster::node(&name("sbg-2"))).await.unwrap();
+        wait_until("sbg-2 is not heard", SOON, || {
+            members(&lab).iter().any(|member| member["name"] == "sbg-2" && member["heard"] == false)
+        });
+        let output = lab.ask(&["members", "remove", "wit-1"]);
+        assert_eq!(output.code, 0, "three remain, and two report: {output:?}");
+        let refused = lab.ask(&["members", "remove", "sbg-1"]);
+        refused.assert_one_line(&["sbg-1 cannot be removed", "lose its quorum", "Not heard: sbg-2"]);
+        lab.ask(&["members", "remove", "sbg-2"]).assert_success();
+
+        // Remove the address's owner, which is also the leader.
+        let status = lab.wait("an owner", SOON, |status| owner(status).is_some());
+        let gone = owner(&status).unwrap();
+        lab.ask(&["members", "lead", &gone]);
+        lab.ask(&["members", "remove", &gone]).assert_success();
+        lab.wait("another owner", SOON, |status| owner(status).is_some_and(|owner| owner != gone));
+        let left = members(&lab);
+        assert_eq!(left.len(), 1, "{left:?}");
+        lab.stop().await;
+    }
 }

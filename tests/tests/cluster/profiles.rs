@@ -26,7 +26,7 @@ fn wait_for_measurements(lab: &TestCluster, what: &str, wanted: impl Fn(&Value) 
 }
 
 /// Waits until each node has logged this many changes of its election timings.
-fn wait_for_changes(lab: &mut TestCluster, count: usize) {
+fn wait_for_changes(lab: &TestCluster, count: usize) {
     for node in lab.cluster.layout().nodes.clone() {
         let log = lab.cluster.directory().join(node.name.as_str()).join("node.log");
         retry("the new election timings", SOON, || {
@@ -34,13 +34,13 @@ fn wait_for_changes(lab: &mut TestCluster, count: usize) {
             (log.matches("the election timings change").count() >= count).then_some(()).ok_or(log)
         });
     }
-    lab.wait_supervised("the service", SOON, |status| status["headline"]["severity"] == "good");
+    lab.wait("the service", SOON, |status| status["headline"]["severity"] == "good");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn region_is_refused_for_distant_sites_and_applied_for_near_ones() {
     let shape = ClusterShape { nodes_per_site: 1, instances_per_site: 1, ..ClusterShape::default() };
-    let mut lab = TestCluster::start_shaped(StoreChoice::Embedded, Profile::Wan, shape).await;
+    let lab = TestCluster::start_shaped(StoreChoice::Embedded, Profile::Wan, shape).await;
     let is_too_far = |measured: &Value| {
         let region = &measured["profiles"][1];
         region["fit"] == "too_short" && region["reason"].as_str().is_some_and(|it| it.contains("round trip"))
@@ -61,6 +61,6 @@ async fn region_is_refused_for_distant_sites_and_applied_for_near_ones() {
         retry("the change", SOON, || {
             Some(apply(&lab, profile, "--yes")).filter(|it| it.code == 0).ok_or(String::new())
         });
-        wait_for_changes(&mut lab, count);
+        wait_for_changes(&lab, count);
     }
 }

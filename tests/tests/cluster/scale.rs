@@ -30,29 +30,6 @@ fn incarnations(status: &Value) -> Vec<Value> {
     status["nodes"].as_array().unwrap().iter().map(|node| node["incarnation"].clone()).collect()
 }
 
-#[test]
-fn the_page_of_limits_has_the_values_of_the_program() {
-    let page = include_str!("../../../docs/reference/limits.md");
-    for (row, limit) in [
-        ("size of the specification as JSON", SPEC_BYTES_MAX),
-        ("nodes", *NODES.end()),
-        ("floating IPs", FLOATING_IPS_MAX),
-        ("upstreams", UPSTREAMS_MAX),
-        ("addresses of a dynamic upstream", spec::DYNAMIC_ADDRESSES_MAX),
-        ("regular expressions in all routes", spec::REGEXES_MAX),
-        ("any other list", spec::LIST_ENTRIES_MAX),
-        ("any other text", spec::TEXT_BYTES_MAX / 1_024),
-        ("finished moves", twinsite_model::state::HISTORY_MAX),
-        ("earlier specifications", twinsite_model::state::EARLIER_SPECS_MAX),
-        ("request ids", twinsite_model::state::REQUESTS_MAX),
-        ("rooms in the embedded store", twinsite_model::state::EMBEDDED_PINS_MAX),
-    ] {
-        let cell = page.lines().find_map(|line| line.strip_prefix(&format!("| {row} |"))?.split('|').next());
-        let cell = cell.unwrap_or_else(|| panic!("no row `{row}`")).replace(',', "");
-        assert!(cell.split([' ', ';']).any(|word| word == limit.to_string()), "{row}: {cell}, not {limit}");
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thousands_of_upstreams_get_a_verdict_and_can_be_rolled_back() {
     const MORE: usize = 9_900;
@@ -104,4 +81,35 @@ async fn the_loss_of_an_owner_of_many_addresses_is_one_failover() {
     assert!(served_without(&placed, lost) < FLOATING_IPS_MAX / 2 + 1, "{lost} has at least half");
     lab.cluster.kill(&TestCluster::node(&lost.parse().unwrap())).await.unwrap();
     lab.wait("the takeover", SOON, |status| served_without(status, lost) == FLOATING_IPS_MAX);
+}
+
+mod sample {
+    use super::*;
+
+    #[test]
+    fn the_page_of_limits_has_the_values_of_the_program() {
+        let page = include_str!("../../../docs/reference/limits.md");
+        for (row, limit) in [
+            ("size of the specification as JSON", SPEC_BYTES_MAX),
+            ("nodes", *NODES.end()),
+            ("floating IPs", FLOATING_IPS_MAX),
+            ("upstreams", UPSTREAMS_MAX),
+            ("addresses of a dynamic upstream", spec::DYNAMIC_ADDRESSES_MAX),
+            ("regular expressions in all routes", spec::REGEXES_MAX),
+            ("any other list", spec::LIST_ENTRIES_MAX),
+            ("any other text", spec::TEXT_BYTES_MAX / 1_024),
+            ("finished moves", twinsite_model::state::HISTORY_MAX),
+            ("earlier specifications", twinsite_model::state::EARLIER_SPECS_MAX),
+            ("request ids", twinsite_model::state::REQUESTS_MAX),
+            ("rooms in the embedded store", twinsite_model::state::EMBEDDED_PINS_MAX),
+        ] {
+            let cell =
+                page.lines().find_map(|line| line.strip_prefix(&format!("| {row} |"))?.split('|').next());
+            let cell = cell.unwrap_or_else(|| panic!("no row `{row}`")).replace(',', "");
+            assert!(
+                cell.split([' ', ';']).any(|word| word == limit.to_string()),
+                "{row}: {cell}, not {limit}"
+            );
+        }
+    }
 }

@@ -55,7 +55,7 @@ async fn unauthorised_clients_are_rejected_and_the_cluster_holds() {
     foreign_certificates_get_no_answer(&lab).await;
     a_replayed_call_has_no_effect(&lab).await;
     a_flood_of_connections_keeps_no_operator_out(&lab).await;
-    lab.cluster.stop().await;
+    lab.stop().await;
 }
 
 async fn foreign_certificates_get_no_answer(lab: &TestCluster) {

@@ -19,67 +19,6 @@ fn other_than(node: &str) -> &'static str {
     if node == "gra-1" { "sbg-1" } else { "gra-1" }
 }
 
-#[test]
-fn init_leads_to_https_and_keys_reach_only_serving_nodes() {
-    let Some(lab) = AcmeCluster::create(SIX_DAYS) else { return };
-    // The authority asks for an early renewal of the first certificate, and the next order names it.
-    lab.authority.front().urges_renewal = true;
-    lab.start();
-    wait_until("the urged renewal", SOON, || lab.authority.front().certificates == 2);
-    let now = || u64::try_from(UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
-    let entry = lab
-        .wait_for_entry(NAME, "the next renewal", |it| it["next_order_ms"].as_u64() > Some(now() + 60_000));
-    let left = Duration::from_millis(
-        entry["expires_ms"].as_u64().unwrap() - entry["next_order_ms"].as_u64().unwrap(),
-    );
-    assert!((SIX_DAYS / 3..SIX_DAYS * 2 / 5).contains(&(left + Duration::from_secs(1))), "{entry}");
-    assert_eq!(entry["missing_on"], serde_json::json!([]));
-    let (urged, orders) = {
-        let front = lab.authority.front();
-        (front.urged.clone(), front.orders.clone())
-    };
-    assert_eq!((orders.len(), orders[1]["replaces"].as_str()), (2, urged.as_deref()));
-    let second = lab.wait_for_new("");
-    assert!(lab.run(&format!("certificate renew {NAME}")).contains("renewal at"));
-    lab.wait_for_new(&second);
-
-    // A host that drops all packets delays no command beyond its timeout.
-    lab.run("members lead gra-1");
-    lab.hosts.run(host_of("sbg-1"), "ip link set eth0 down");
-    lab.wait_for_entry(NAME, "the unreachable node", |it| it["missing_on"][0] == "sbg-1");
-    lab.hosts.run(host_of("sbg-1"), "ip link set eth0 up && ip route add 203.0.113.0/24 dev eth0");
-    lab.wait("status", "all nodes", twinsite_tests::all_are_reporting);
-
-    // A node that joins later fetches the keys.
-    let node = format!(
-        "[[node]]\nid = 4\nname = 'gra-2'\nsite = 'gra'\nkind = 'edge'\npeer = '{SPARE}:7100'\napi = '{SPARE}:7101'\n"
-    );
-    fs::write(lab.hosts.folder.path().join("new.toml"), node).unwrap();
-    lab.run("members add new.toml");
-    lab.wait_for_entry(NAME, "the new node lacks the key", |it| it["missing_on"][0] == "gra-2");
-    let invite = format!("twinsite invite gra-2 --folder meet --listen {DESK}");
-    lab.hosts.invite(&invite, |join| drop(lab.hosts.run(SPARE, join)));
-    lab.start_units(SPARE, "twinsite-guardian twinsite-node");
-    lab.wait_for_entry(NAME, "the new node has the key", |it| it["missing_on"][0].is_null());
-
-    // No key is in a database, a log, a backup, a bundle or on the witness.
-    lab.run("backup --folder meet");
-    lab.hosts.run(NODES[0].1, "mkdir bundle && cd bundle && twinsite support-bundle && tar xf *.tar*");
-    let tasks = lab.hosts.run(NODES[0].1, "tr -s ' ' < $(find bundle -name tasks.txt)");
-    let is_running = |name| tasks.lines().any(|row| row.starts_with(name) && row.ends_with(" s ago running"));
-    assert!(
-        ["the reporter yes", "the relay's timers yes", "the notifier no"].into_iter().all(is_running),
-        "{tasks}"
-    );
-    assert!(tasks.lines().skip(1).all(|row| row.ends_with(" running")), "{tasks}");
-    let search = "for key in /var/lib/twinsite/keys/*.pem; do sed -n 3p $key; done > secrets\n\
-                  test $(wc -l < secrets) = 4\n\
-                  grep -rlFf secrets meet bundle 10.*/var 10.*/etc | sed 's,/[0-9a-f]*.pem$,,' | sort -u";
-    let places = ["10.1.0.1", SPARE, "10.2.0.1"].map(|host| format!("{host}/var/lib/twinsite/keys\n"));
-    assert_eq!(lab.hosts.run(NODES[0].1, search), places.concat());
-    assert_eq!(lab.authority.front().accounts, 1);
-}
-
 /// The withdrawn node is the leader, the owner and the issuer, and keeps running.
 #[test]
 fn any_quorum_gets_a_certificate_and_a_withdrawn_node_gets_nothing() {
@@ -419,4 +358,71 @@ fn a_cluster_that_lost_all_keys_orders_again() {
     lab.wait_for_new(&first);
     let front = lab.authority.front();
     assert_eq!((front.accounts, front.orders.len()), (2, 2));
+}
+
+mod sample {
+    use super::*;
+
+    #[test]
+    fn init_leads_to_https_and_keys_reach_only_serving_nodes() {
+        let Some(lab) = AcmeCluster::create(SIX_DAYS) else { return };
+        // The authority asks for an early renewal of the first certificate, and the next order names it.
+        lab.authority.front().urges_renewal = true;
+        lab.start();
+        wait_until("the urged renewal", SOON, || lab.authority.front().certificates == 2);
+        let now = || u64::try_from(UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
+        let entry = lab.wait_for_entry(NAME, "the next renewal", |it| {
+            it["next_order_ms"].as_u64() > Some(now() + 60_000)
+        });
+        let left = Duration::from_millis(
+            entry["expires_ms"].as_u64().unwrap() - entry["next_order_ms"].as_u64().unwrap(),
+        );
+        assert!((SIX_DAYS / 3..SIX_DAYS * 2 / 5).contains(&(left + Duration::from_secs(1))), "{entry}");
+        assert_eq!(entry["missing_on"], serde_json::json!([]));
+        let (urged, orders) = {
+            let front = lab.authority.front();
+            (front.urged.clone(), front.orders.clone())
+        };
+        assert_eq!((orders.len(), orders[1]["replaces"].as_str()), (2, urged.as_deref()));
+        let second = lab.wait_for_new("");
+        assert!(lab.run(&format!("certificate renew {NAME}")).contains("renewal at"));
+        lab.wait_for_new(&second);
+
+        // A host that drops all packets delays no command beyond its timeout.
+        lab.run("members lead gra-1");
+        lab.hosts.run(host_of("sbg-1"), "ip link set eth0 down");
+        lab.wait_for_entry(NAME, "the unreachable node", |it| it["missing_on"][0] == "sbg-1");
+        lab.hosts.run(host_of("sbg-1"), "ip link set eth0 up && ip route add 203.0.113.0/24 dev eth0");
+        lab.wait("status", "all nodes", twinsite_tests::all_are_reporting);
+
+        // A node that joins later fetches the keys.
+        let node = format!(
+            "[[node]]\nid = 4\nname = 'gra-2'\nsite = 'gra'\nkind = 'edge'\npeer = '{SPARE}:7100'\napi = '{SPARE}:7101'\n"
+        );
+        fs::write(lab.hosts.folder.path().join("new.toml"), node).unwrap();
+        lab.run("members add new.toml");
+        lab.wait_for_entry(NAME, "the new node lacks the key", |it| it["missing_on"][0] == "gra-2");
+        let invite = format!("twinsite invite gra-2 --folder meet --listen {DESK}");
+        lab.hosts.invite(&invite, |join| drop(lab.hosts.run(SPARE, join)));
+        lab.start_units(SPARE, "twinsite-guardian twinsite-node");
+        lab.wait_for_entry(NAME, "the new node has the key", |it| it["missing_on"][0].is_null());
+
+        // No key is in a database, a log, a backup, a bundle or on the witness.
+        lab.run("backup --folder meet");
+        lab.hosts.run(NODES[0].1, "mkdir bundle && cd bundle && twinsite support-bundle && tar xf *.tar*");
+        let tasks = lab.hosts.run(NODES[0].1, "tr -s ' ' < $(find bundle -name tasks.txt)");
+        let is_running =
+            |name| tasks.lines().any(|row| row.starts_with(name) && row.ends_with(" s ago running"));
+        assert!(
+            ["the reporter yes", "the relay's timers yes", "the notifier no"].into_iter().all(is_running),
+            "{tasks}"
+        );
+        assert!(tasks.lines().skip(1).all(|row| row.ends_with(" running")), "{tasks}");
+        let search = "for key in /var/lib/twinsite/keys/*.pem; do sed -n 3p $key; done > secrets\n\
+                      test $(wc -l < secrets) = 4\n\
+                      grep -rlFf secrets meet bundle 10.*/var 10.*/etc | sed 's,/[0-9a-f]*.pem$,,' | sort -u";
+        let places = ["10.1.0.1", SPARE, "10.2.0.1"].map(|host| format!("{host}/var/lib/twinsite/keys\n"));
+        assert_eq!(lab.hosts.run(NODES[0].1, search), places.concat());
+        assert_eq!(lab.authority.front().accounts, 1);
+    }
 }

@@ -129,14 +129,6 @@ fn lose_the_site(sites: &TwoSites) {
     sites.0.lose(GRA);
 }
 
-#[test]
-fn a_call_at_the_floating_ip_outlasts_its_node() {
-    let Some(mut call) = Call::start(AnnounceMode::Floating, false, |_| {}) else { return };
-    call.hears("join", &[AT_FLOATING]);
-    call.survives(kill_the_node, &[AT_GRA]);
-    call.outlasts_the_return_of_the_node(&[AT_GRA]);
-}
-
 /// The former site has a routed address on its interface all the time, and notices the new route late.
 #[test]
 fn a_routed_move_reconnects_each_participant_once() {
@@ -228,28 +220,51 @@ fn maintenance(mode: AnnounceMode, forward: bool) {
     assert!(switchovers.into_iter().chain(reloads).all(|it| it <= pause_limit(Duration::from_millis(200))));
 }
 
-#[test]
-fn maintenance_with_the_address_of_the_site() {
-    maintenance(AnnounceMode::Site, false);
-}
+mod sample {
+    use super::*;
 
-#[test]
-fn maintenance_with_forwarding() {
-    maintenance(AnnounceMode::Floating, true);
-}
-
-/// Firefox's checks do not direct the instance to the new owner.
-#[test]
-fn a_forwarded_call_in_firefox_reconnects_once_in_a_switchover() {
-    let Some(mut call) = Call::start_in("firefox-esr", AnnounceMode::Floating, true, |_| {}) else { return };
-    call.hears("join", &[AT_FLOATING]);
-    // A new call counts as stranded in any browser, until its first check.
-    for _ in 0..3 {
-        call.hears("stay", &[AT_FLOATING]);
+    #[test]
+    fn a_call_at_the_floating_ip_outlasts_its_node() {
+        let Some(mut call) = Call::start(AnnounceMode::Floating, false, |_| {}) else { return };
+        call.hears("join", &[AT_FLOATING]);
+        call.survives(kill_the_node, &[AT_GRA]);
+        call.outlasts_the_return_of_the_node(&[AT_GRA]);
     }
-    let plan = call.sites.ask(&["switchover", "--to", "sbg", "--plan"]).out;
-    assert!(plan.contains("2 connections would reconnect, because their media may not follow"), "{plan}");
-    call.sites.switch_to("sbg");
-    call.hears("join", &[AT_GRA, AT_FLOATING]);
-    call.hears("stay", &[AT_GRA, AT_FLOATING]);
+}
+
+/// Maintenance allows no loss in a call, so no process may wait for the processor.
+mod alone {
+    use super::*;
+
+    #[test]
+    fn maintenance_with_the_address_of_the_site() {
+        maintenance(AnnounceMode::Site, false);
+    }
+
+    #[test]
+    fn maintenance_with_forwarding() {
+        maintenance(AnnounceMode::Floating, true);
+    }
+}
+
+mod firefox {
+    use super::*;
+
+    /// Firefox's checks do not direct the instance to the new owner.
+    #[test]
+    fn a_forwarded_call_in_firefox_reconnects_once_in_a_switchover() {
+        let Some(mut call) = Call::start_in("firefox-esr", AnnounceMode::Floating, true, |_| {}) else {
+            return;
+        };
+        call.hears("join", &[AT_FLOATING]);
+        // A new call counts as stranded in any browser, until its first check.
+        for _ in 0..3 {
+            call.hears("stay", &[AT_FLOATING]);
+        }
+        let plan = call.sites.ask(&["switchover", "--to", "sbg", "--plan"]).out;
+        assert!(plan.contains("2 connections would reconnect, because their media may not follow"), "{plan}");
+        call.sites.switch_to("sbg");
+        call.hears("join", &[AT_GRA, AT_FLOATING]);
+        call.hears("stay", &[AT_GRA, AT_FLOATING]);
+    }
 }

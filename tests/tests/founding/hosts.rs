@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use twinsite_tests::{lab_is_possible, program, require_file};
+use twinsite_tests::{exits, lab_is_possible, program, require_file};
 
 pub(super) const HOSTS: [&str; 5] = ["10.1.0.1", "10.1.0.2", "10.2.0.1", "10.2.0.2", "10.3.0.1"];
 /// Address of a host that joins later.
@@ -26,26 +26,15 @@ exec unshare --mount sh -c "mount --bind $HOSTS/$2/etc/twinsite /etc/twinsite &&
 "#;
 
 /// Stub of `systemctl` that runs the `ExecStart` and `ExecReload` lines of the units in `deploy/systemd`.
-///
-/// Like systemd, it restarts a node that its guardian has killed. A short stall of the machine at the end of a
-/// lease is enough for that. A process that a test has killed stays down.
+/// Unlike systemd, it restarts no process.
 const SYSTEMCTL: &str = r#"#!/bin/sh
 stop() {
   for unit in ${*:-twinsite-node twinsite-guardian}; do
     kill "$(cat /run/twinsite/$unit.pid)" && flock /run/twinsite/$unit.pid true || exit 1
   done
 }
-kills() { grep -s 'killing it' /var/lib/twinsite/twinsite-guardian.log | wc -l; }
-supervise() {
-  while :; do
-    before=$(kills)
-    flock /run/twinsite/$1.pid sh -c "echo \$\$ >/run/twinsite/$1.pid; exec twinsite $2"
-    [ "$1 $?" = "twinsite-node 137" ] && sleep 1 && [ $(kills) -gt $before ] || exit
-  done
-}
 case "$1 $2" in
 "enable --now") shift 2 ;;
-"supervise "*) supervise "$2" "$3" ;;
 "restart twinsite-guardian") [ $# = 2 ] && stop twinsite-guardian || stop; shift ;;
 "stop "*) stop; exit ;;
 "kill --signal=KILL") exec kill -KILL "$(cat /run/twinsite/$3.pid)" ;;
@@ -57,7 +46,9 @@ esac
 for unit in "$@"; do
   start=$(sed -n 's/^ExecStart=[^ ]*twinsite //p' "$UNITS/$unit.service")
   [ -n "$start" ] || exit 5
-  setsid "$0" supervise $unit "$start" >"/var/lib/twinsite/$unit.log" 2>&1 &
+  cat "/var/lib/twinsite/$unit.log" >>/var/lib/twinsite/earlier.log 2>/dev/null
+  setsid flock /run/twinsite/$unit.pid sh -c "echo \$\$ >/run/twinsite/$unit.pid; exec twinsite $start" \
+    >"/var/lib/twinsite/$unit.log" 2>&1 &
 done
 "#;
 
@@ -123,8 +114,10 @@ impl Hosts {
 
     /// Kills all processes of a host and deletes its data.
     pub(super) fn lose(&self, host: &str) {
-        sh(&format!("ip netns pids {} | xargs -r kill -9", self.namespace(host)));
         let data = self.of(host).join("var/lib/twinsite");
+        exits::fail_for(&exits::in_logs(&data, false));
+
+        sh(&format!("ip netns pids {} | xargs -r kill -9", self.namespace(host)));
         fs::remove_dir_all(&data).unwrap();
         fs::create_dir(&data).unwrap();
     }
@@ -173,11 +166,15 @@ impl Hosts {
 
 impl Drop for Hosts {
     fn drop(&mut self) {
+        let logs = HOSTS.iter().chain([&SPARE]).map(|host| self.of(host).join("var/lib/twinsite"));
+        let found: Vec<_> = logs.flat_map(|folder| exits::in_logs(&folder, false)).collect();
+
         for host in HOSTS.iter().copied().chain([SPARE, DESK, "switch"]) {
             let namespace = self.namespace(host);
             // Kill the processes first, because they would keep a deleted namespace alive.
             sh(&format!("ip netns pids {namespace} | xargs -r kill -9; ip netns delete {namespace}"));
         }
+        exits::fail_for(&found);
     }
 }
 

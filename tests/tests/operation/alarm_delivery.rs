@@ -57,7 +57,7 @@ fn in_lab(work: impl AsyncFnOnce(&mut Lab)) {
         let mut lab = Lab { test, owner, standby, witness };
         lab.wait_for_leader();
         work(&mut lab).await;
-        lab.test.cluster.stop().await;
+        lab.test.stop().await;
     });
 }
 

@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader, Lines};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
-use twinsite_tests::{CommandOutput, assert_drill_holds, http_get, profile, program, retry, run};
+use twinsite_tests::{CommandOutput, assert_drill_holds, exits, http_get, profile, program, retry, run};
 
 /// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(20);
@@ -98,8 +98,12 @@ impl Demo {
 
 impl Drop for Demo {
     fn drop(&mut self) {
+        let hosts = fs::read_dir(self.directory()).into_iter().flatten().flatten();
+        let found: Vec<_> = hosts.flat_map(|host| exits::in_logs(&host.path(), false)).collect();
+
         self.process.kill().ok();
         self.process.wait().ok();
+        exits::fail_for(&found);
     }
 }
 
@@ -130,41 +134,6 @@ async fn a_failed_start_keeps_the_log_that_it_names() {
     let log = words.find(|word| word.extension().is_some_and(|extension| extension == "log")).expect(&error);
     assert!(log.exists(), "{error}");
     fs::remove_dir_all(log.ancestors().nth(2).unwrap()).unwrap();
-}
-
-#[test]
-fn the_commands_of_the_readme_work_as_typed() {
-    let lines = twinsite_tests::shell_lines(include_str!("../../../README.md"));
-    let aliases: toml::Table = include_str!("../../../.cargo/config.toml").parse().unwrap();
-    // Expands the aliases that run the program.
-    let arguments = |line: &str| {
-        let line = line.strip_prefix("cargo ")?;
-        let (alias, rest) = line.split_once(' ').unwrap_or((line, ""));
-        let expanded = format!("{} {rest}", aliases["alias"][alias].as_str().unwrap());
-        Some(expanded.split_once("--features testing -- ")?.1.trim().to_owned())
-    };
-    let commands: Vec<_> = lines.filter_map(arguments).collect();
-    let mut commands = commands.iter().map(String::as_str);
-    let demo = Demo::with(&commands.next().unwrap().split(' ').collect::<Vec<_>>(), "info");
-    let run_line = |line: &str, temporary: &Path| {
-        let mut command = Command::new(program());
-        command.args(line.split(' ')).env("TMPDIR", temporary).env("TWINSITE_REPORTS", temporary);
-        command.env_remove("TWINSITE_CLIENT");
-        twinsite_tests::run_command(command)
-    };
-    let (drills, queries): (Vec<_>, Vec<_>) = commands.partition(|line| line.starts_with("drill run"));
-    assert!(!drills.is_empty() && !queries.is_empty());
-    for line in queries {
-        assert_ne!(run_line(line, demo.temporary.path()).assert_success().out, "", "{line}");
-    }
-    assert_eq!(demo.owner_site(), "sbg");
-    drop(demo);
-    let temporary = tempfile::tempdir().unwrap();
-    for line in drills {
-        assert_drill_holds(
-            &run_line(&format!("{line} --json --profile {}", profile()), temporary.path()).json(),
-        );
-    }
 }
 
 #[test]
@@ -380,70 +349,6 @@ fn check_maintenance_commands(demo: &Demo) {
     demo.ask(&["members", "add", &fragment.display().to_string()]).assert_one_line(&["2"]);
 }
 
-#[test]
-fn every_command_has_help_with_examples() {
-    let commands: [&[&str]; 30] = [
-        &["demo"],
-        &["node"],
-        &["guardian"],
-        &["status"],
-        &["watch"],
-        &["events"],
-        &["explain"],
-        &["switchover"],
-        &["failover"],
-        &["abort"],
-        &["drill", "run"],
-        &["drill", "abort"],
-        &["drill", "history"],
-        &["drill", "report"],
-        &["breaker", "reset"],
-        &["pause"],
-        &["resume"],
-        &["upstream", "list"],
-        &["upstream", "drain"],
-        &["upstream", "undrain"],
-        &["sessions"],
-        &["members", "list"],
-        &["members", "add"],
-        &["members", "remove"],
-        &["members", "lead"],
-        &["check"],
-        &["recover"],
-        &["completion"],
-        &["help"],
-        &[],
-    ];
-    for command in commands {
-        let arguments = if command == ["help"] { vec!["help"] } else { [command, &["--help"]].concat() };
-        let output = run(&arguments);
-        assert_eq!(output.code, 0, "{command:?}: {output:?}");
-        let examples =
-            output.out.split_once("Examples:").unwrap_or_else(|| panic!("{command:?}: {}", output.out)).1;
-        let own = format!("twinsite {}", if command == ["help"] { String::new() } else { command.join(" ") });
-        assert!(examples.contains(own.trim_end()), "{command:?}: {examples}");
-    }
-}
-
-#[test]
-fn ctrl_c_cleans_up_completely() {
-    let mut demo = Demo::start();
-    let (directory, block) = (demo.directory(), demo.block());
-    assert!(directory.starts_with(demo.temporary.path()), "{}", directory.display());
-    assert!(processes_about(&directory) >= 10, "guardians, nodes and instances name their folders");
-    assert!(listening_in(block) >= 10, "nodes and relays listen in 127.{block}.0.0/16");
-
-    kill_process(Pid::from_child(&demo.process), Signal::INT).unwrap();
-    let status = retry("the end of the demo", SOON, || demo.process.try_wait().unwrap().ok_or("it runs"));
-    assert!(status.success(), "{status}");
-    assert_eq!(processes_about(&directory), 0, "processes outlive the demo");
-    assert_eq!(listening_in(block), 0, "a process still listens in 127.{block}.0.0/16");
-    let left: Vec<_> =
-        fs::read_dir(demo.temporary.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
-    assert_eq!(left, Vec::<PathBuf>::new(), "files outlive the demo");
-    assert!(demo.out.all(|line| line.is_ok()), "its output ended in order");
-}
-
 /// Number of processes with a path under this directory on their command line.
 fn processes_about(directory: &Path) -> usize {
     let wanted = directory.display().to_string();
@@ -464,4 +369,113 @@ fn listening_in(block: u8) -> usize {
         fields[3] == "0A" && address[..2] == [127, block]
     });
     ours.count()
+}
+
+mod sample {
+    use super::*;
+
+    #[test]
+    fn the_commands_of_the_readme_work_as_typed() {
+        let lines = twinsite_tests::shell_lines(include_str!("../../../README.md"));
+        let aliases: toml::Table = include_str!("../../../.cargo/config.toml").parse().unwrap();
+        // Expands the aliases that run the program.
+        let arguments = |line: &str| {
+            let line = line.strip_prefix("cargo ")?;
+            let (alias, rest) = line.split_once(' ').unwrap_or((line, ""));
+            let expanded = format!("{} {rest}", aliases["alias"].get(alias)?.as_str().unwrap());
+            Some(expanded.split_once("--features testing -- ")?.1.trim().to_owned())
+        };
+        let commands: Vec<_> = lines.filter_map(arguments).collect();
+        let mut commands = commands.iter().map(String::as_str);
+        let demo = Demo::with(&commands.next().unwrap().split(' ').collect::<Vec<_>>(), "info");
+        let run_line = |line: &str, temporary: &Path| {
+            let mut command = Command::new(program());
+            command.args(line.split(' ')).env("TMPDIR", temporary).env("TWINSITE_REPORTS", temporary);
+            command.env_remove("TWINSITE_CLIENT");
+            twinsite_tests::run_command(command)
+        };
+        let (drills, queries): (Vec<_>, Vec<_>) = commands.partition(|line| line.starts_with("drill run"));
+        assert!(!drills.is_empty() && !queries.is_empty());
+        for line in queries {
+            assert_ne!(run_line(line, demo.temporary.path()).assert_success().out, "", "{line}");
+        }
+        assert_eq!(demo.owner_site(), "sbg");
+        drop(demo);
+        let temporary = tempfile::tempdir().unwrap();
+        for line in drills {
+            assert_drill_holds(
+                &run_line(&format!("{line} --json --profile {}", profile()), temporary.path()).json(),
+            );
+        }
+    }
+
+    #[test]
+    fn every_command_has_help_with_examples() {
+        let commands: [&[&str]; 30] = [
+            &["demo"],
+            &["node"],
+            &["guardian"],
+            &["status"],
+            &["watch"],
+            &["events"],
+            &["explain"],
+            &["switchover"],
+            &["failover"],
+            &["abort"],
+            &["drill", "run"],
+            &["drill", "abort"],
+            &["drill", "history"],
+            &["drill", "report"],
+            &["breaker", "reset"],
+            &["pause"],
+            &["resume"],
+            &["upstream", "list"],
+            &["upstream", "drain"],
+            &["upstream", "undrain"],
+            &["sessions"],
+            &["members", "list"],
+            &["members", "add"],
+            &["members", "remove"],
+            &["members", "lead"],
+            &["check"],
+            &["recover"],
+            &["completion"],
+            &["help"],
+            &[],
+        ];
+        for command in commands {
+            let arguments = if command == ["help"] { vec!["help"] } else { [command, &["--help"]].concat() };
+            let output = run(&arguments);
+            assert_eq!(output.code, 0, "{command:?}: {output:?}");
+            let examples =
+                output.out.split_once("Examples:").unwrap_or_else(|| panic!("{command:?}: {}", output.out)).1;
+            let own =
+                format!("twinsite {}", if command == ["help"] { String::new() } else { command.join(" ") });
+            assert!(examples.contains(own.trim_end()), "{command:?}: {examples}");
+        }
+    }
+}
+
+/// This test looks for leftovers, which any other cluster would remove or reuse.
+mod alone {
+    use super::*;
+
+    #[test]
+    fn ctrl_c_cleans_up_completely() {
+        let mut demo = Demo::start();
+        let (directory, block) = (demo.directory(), demo.block());
+        assert!(directory.starts_with(demo.temporary.path()), "{}", directory.display());
+        assert!(processes_about(&directory) >= 10, "guardians, nodes and instances name their folders");
+        assert!(listening_in(block) >= 10, "nodes and relays listen in 127.{block}.0.0/16");
+
+        kill_process(Pid::from_child(&demo.process), Signal::INT).unwrap();
+        let status = retry("the end of the demo", SOON, || demo.process.try_wait().unwrap().ok_or("it runs"));
+        assert!(status.success(), "{status}");
+        assert_eq!(processes_about(&directory), 0, "processes outlive the demo");
+        assert_eq!(listening_in(block), 0, "a process still listens in 127.{block}.0.0/16");
+        let left: Vec<_> =
+            fs::read_dir(demo.temporary.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
+        assert_eq!(left, Vec::<PathBuf>::new(), "files outlive the demo");
+        assert!(demo.out.all(|line| line.is_ok()), "its output ended in order");
+    }
 }

@@ -94,90 +94,98 @@ fn dashboard_queries(value: &Value) -> Vec<String> {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn alerts_and_dashboard_ask_for_what_a_node_exports() {
-    let alerts = alert_queries();
-    let dashboard = dashboard_queries(&serde_json::from_str(DASHBOARD).unwrap());
-    assert_eq!(alerts.len(), ALERTS.matches("- alert: ").count());
-    assert!(dashboard.len() > 20, "{dashboard:?}");
-    let shape = ClusterShape { https: true, managed_redis: true, ..ClusterShape::default() };
-    let lab = TestCluster::start_shaped(StoreChoice::Embedded, profile(), shape).await;
-    let nodes: Vec<_> =
-        lab.cluster.layout().nodes.iter().map(|node| SocketAddr::new(node.ip, METRICS_PORT)).collect();
-    // Nodes read certificates and probe upstreams shortly after their start, so some metrics appear late.
-    let exported = retry("every queried metric", SOON, || {
-        let mut exported = Exported::default();
-        for node in &nodes {
-            exported.take(&scrape(*node));
+mod sample {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn alerts_and_dashboard_ask_for_what_a_node_exports() {
+        let alerts = alert_queries();
+        let dashboard = dashboard_queries(&serde_json::from_str(DASHBOARD).unwrap());
+        assert_eq!(alerts.len(), ALERTS.matches("- alert: ").count());
+        assert!(dashboard.len() > 20, "{dashboard:?}");
+        let shape = ClusterShape { https: true, managed_redis: true, ..ClusterShape::default() };
+        let lab = TestCluster::start_shaped(StoreChoice::Embedded, profile(), shape).await;
+        let nodes: Vec<_> =
+            lab.cluster.layout().nodes.iter().map(|node| SocketAddr::new(node.ip, METRICS_PORT)).collect();
+        // Nodes read certificates and probe upstreams shortly after their start, so some metrics appear late.
+        let exported = retry("every queried metric", SOON, || {
+            let mut exported = Exported::default();
+            for node in &nodes {
+                exported.take(&scrape(*node));
+            }
+            let missing: Vec<_> =
+                alerts.iter().chain(&dashboard).flat_map(|query| exported.missing(query)).collect();
+            if missing.is_empty() {
+                Ok(exported)
+            } else {
+                Err(format!("{missing:?} not in {:?}", exported.names))
+            }
+        });
+        // The check must detect an unknown metric, label and label value.
+        assert_eq!(exported.missing(r#"sum by (jib) (twinsite_leeds{alarm="drift", class="6xx"})"#).len(), 3);
+    }
+
+    #[test]
+    fn each_alert_names_its_section_of_the_guide() {
+        let alert = Regex::new(r"- alert: (\w+)").unwrap();
+        for found in alert.captures_iter(ALERTS) {
+            let name = &found[1];
+            let runbook = format!("runbook: \"docs/alarms.md#{}\"", name.to_lowercase());
+            assert!(ALERTS.contains(&runbook), "{runbook}");
+            let section =
+                GUIDE.split(&format!("\n### {name}\n")).nth(1).unwrap_or_else(|| panic!("no section {name}"));
+            let section = section.split("\n#").next().unwrap();
+            for part in ["*Means:*", "*Look:*", "*Do:*"] {
+                assert!(section.contains(part), "{name}: {part}");
+            }
         }
-        let missing: Vec<_> =
-            alerts.iter().chain(&dashboard).flat_map(|query| exported.missing(query)).collect();
-        if missing.is_empty() {
-            Ok(exported)
-        } else {
-            Err(format!("{missing:?} not in {:?}", exported.names))
+    }
+
+    /// Many metrics appear only during faults, so this test reads the sources.
+    #[test]
+    fn every_metric_in_the_sources_has_a_description() {
+        let mut grep = Command::new("grep");
+        let definition = r#"(counter!|gauge!|histogram!|page\.\w+)\("\Ktwinsite_\w+"#;
+        grep.args(["-rhoP", "--include=*.rs", definition, concat!(env!("CARGO_MANIFEST_DIR"), "/../crates")]);
+        let names = String::from_utf8(grep.output().unwrap().stdout).unwrap();
+        assert!(names.lines().count() > 50, "{names}");
+        for name in names.lines() {
+            assert!(
+                include_str!("../../../docs/reference/metrics.md").contains(&format!("| `{name}` |")),
+                "{name}"
+            );
         }
-    });
-    // The check must detect an unknown metric, label and label value.
-    assert_eq!(exported.missing(r#"sum by (jib) (twinsite_leeds{alarm="drift", class="6xx"})"#).len(), 3);
+    }
 }
 
-#[test]
-fn each_alert_names_its_section_of_the_guide() {
-    let alert = Regex::new(r"- alert: (\w+)").unwrap();
-    for found in alert.captures_iter(ALERTS) {
-        let name = &found[1];
-        let runbook = format!("runbook: \"docs/alarms.md#{}\"", name.to_lowercase());
-        assert!(ALERTS.contains(&runbook), "{runbook}");
-        let section =
-            GUIDE.split(&format!("\n### {name}\n")).nth(1).unwrap_or_else(|| panic!("no section {name}"));
-        let section = section.split("\n#").next().unwrap();
-        for part in ["*Means:*", "*Look:*", "*Do:*"] {
-            assert!(section.contains(part), "{name}: {part}");
-        }
-    }
-}
+mod rules {
+    use super::*;
 
-#[test]
-fn each_alert_fires_for_what_it_is_about() {
-    if require("promtool").is_none() {
-        return;
-    }
-    for arguments in [
-        ["check", "rules", "alerts.yml"],
-        ["test", "rules", "alerts_test.yml"],
-        ["test", "rules", "alerts_day_test.yml"],
-    ] {
-        let mut command = Command::new("promtool");
-        command.args(arguments).current_dir(DEPLOY);
-        run_command(command).assert_success();
-    }
-    let tested = concat!(
-        include_str!("../../../deploy/prometheus/alerts_test.yml"),
-        include_str!("../../../deploy/prometheus/alerts_day_test.yml")
-    );
-    let alert = Regex::new(r"- alert: (\w+)").unwrap();
-    for found in alert.captures_iter(ALERTS) {
-        assert!(
-            tested.contains(&format!("alertname=\"{}\"", &found[1])),
-            "{} is never seen to fire",
-            &found[1]
+    #[test]
+    fn each_alert_fires_for_what_it_is_about() {
+        if require("promtool").is_none() {
+            return;
+        }
+        for arguments in [
+            ["check", "rules", "alerts.yml"],
+            ["test", "rules", "alerts_test.yml"],
+            ["test", "rules", "alerts_day_test.yml"],
+        ] {
+            let mut command = Command::new("promtool");
+            command.args(arguments).current_dir(DEPLOY);
+            run_command(command).assert_success();
+        }
+        let tested = concat!(
+            include_str!("../../../deploy/prometheus/alerts_test.yml"),
+            include_str!("../../../deploy/prometheus/alerts_day_test.yml")
         );
-    }
-}
-
-/// Many metrics appear only during faults, so this test reads the sources.
-#[test]
-fn every_metric_in_the_sources_has_a_description() {
-    let mut grep = Command::new("grep");
-    let definition = r#"(counter!|gauge!|histogram!|page\.\w+)\("\Ktwinsite_\w+"#;
-    grep.args(["-rhoP", "--include=*.rs", definition, concat!(env!("CARGO_MANIFEST_DIR"), "/../crates")]);
-    let names = String::from_utf8(grep.output().unwrap().stdout).unwrap();
-    assert!(names.lines().count() > 50, "{names}");
-    for name in names.lines() {
-        assert!(
-            include_str!("../../../docs/reference/metrics.md").contains(&format!("| `{name}` |")),
-            "{name}"
-        );
+        let alert = Regex::new(r"- alert: (\w+)").unwrap();
+        for found in alert.captures_iter(ALERTS) {
+            assert!(
+                tested.contains(&format!("alertname=\"{}\"", &found[1])),
+                "{} is never seen to fire",
+                &found[1]
+            );
+        }
     }
 }

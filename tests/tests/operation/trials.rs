@@ -1,8 +1,7 @@
 //! Changes on trial, and the record of the outage that a bad one causes.
 
 use std::time::Duration;
-use twinsite_drill::scenario::topology::StoreChoice;
-use twinsite_model::{ClusterSpec, NodeName, Profile};
+use twinsite_model::{ClusterSpec, NodeName};
 use twinsite_tests::{TestCluster, owner};
 
 /// Timeout for any expected effect.
@@ -18,7 +17,7 @@ fn changed(lab: &TestCluster, change: impl FnOnce(&mut ClusterSpec)) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bad_change_is_undone_and_a_good_one_outlasts_a_dead_node() {
-    let mut lab = TestCluster::start_with(StoreChoice::Embedded, Profile::Wan).await;
+    let mut lab = TestCluster::start_small().await;
     let is_good = |status: &serde_json::Value| status["headline"]["severity"] == "good";
     lab.wait("the service", SOON, is_good);
     let before = lab.ask(&["spec", "show"]).out;

@@ -53,7 +53,7 @@ async fn a_viewer_cannot_fill_the_memory_of_a_node() {
         request.wait().unwrap();
     }
     assert_eq!(error_for(&viewer, &large, &[]), Value::Null);
-    lab.cluster.stop().await;
+    lab.stop().await;
 }
 
 async fn assert_denied<T>(name: &str, mut stream: Streaming<T>) {
@@ -102,5 +102,5 @@ async fn withdrawal_ends_the_streams_and_the_drill_of_the_holder() {
         let drill = JsonClient { identity: "viewer", ..admin }.ok("DrillService/GetDrill", json!({}));
         (drill["drill"]["outcome"] == "DRILL_OUTCOME_ABORTED").then_some(()).ok_or(drill.to_string())
     });
-    lab.cluster.stop().await;
+    lab.stop().await;
 }

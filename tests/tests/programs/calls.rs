@@ -30,7 +30,7 @@ async fn a_follower_serves_every_call_with_its_safeguards() {
     lab.settle_leader();
     a_drill_is_followed_at_any_node_and_runs_once(&api, &other);
     a_body_may_have_several_lines(&api);
-    lab.cluster.stop().await;
+    lab.stop().await;
 }
 
 fn spec(api: &JsonClient<'_>) -> Value {

@@ -82,85 +82,105 @@ fn wait_for_progress(sessions: &[Session]) {
     wait_for_lines(sessions, "made", &counts);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_lose_nothing_while_two_leaders_die() {
-    let Some(packages) = installed_scripts("api-clients") else { return };
-    let mut lab = cluster().await;
-    let home = ClientFolder::new(&lab, packages);
-    the_examples_of_the_manual_run(&lab, &home);
-    let reflected =
-        run_command(home.command(&["python3"], &home.packages.join("reflection.py"))).assert_success();
-    assert!(reflected.out.contains("twinsite.v1.ClusterService"), "{reflected:?}");
+mod sample {
+    use super::*;
 
-    let sessions = [("python3", "session.py"), ("node", "session.mjs"), ("bash", "session.sh")].map(
-        |(interpreter, script)| {
-            let output = home.file(&format!("{script}.out"));
-            let mut command = home.command(&[interpreter], &home.packages.join(script));
-            Session(command.stdout(File::create(&output).unwrap()).spawn().unwrap(), output)
-        },
-    );
-    wait_for_lines(&sessions, "ready", &[1; 3]);
-    File::create(home.file("go")).unwrap();
-    for _ in 0..2 {
-        wait_for_progress(&sessions);
-        let (leader, _) = leader_and_followers(&lab);
-        lab.cluster.kill(&TestCluster::node(&leader.name)).await.unwrap();
-    }
-    wait_for_progress(&sessions);
-    File::create(home.file("stop")).unwrap();
-    wait_for_lines(&sessions, "done", &[1; 3]);
-    lab.ask(&["resume"]).assert_success();
-    wait_for_lines(&sessions, "finished", &[1; 3]);
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn clients_lose_nothing_while_two_leaders_die() {
+        let Some(packages) = installed_scripts("api-clients") else { return };
+        let mut lab = cluster().await;
+        let home = ClientFolder::new(&lab, packages);
+        let reflected =
+            run_command(home.command(&["python3"], &home.packages.join("reflection.py"))).assert_success();
+        assert!(reflected.out.contains("twinsite.v1.ClusterService"), "{reflected:?}");
 
-    // Each change has its own reason, so one that is made twice would be seen twice.
-    let mut made: Vec<_> = sessions.iter().flat_map(|session| session.lines_with("made")).collect();
-    made.sort();
-    for session in &sessions {
-        assert_eq!(session.lines_with("seen"), made, "{}", session.1.display());
-    }
-    println!("each of three clients saw all {} changes once", made.len());
-    lab.cluster.stop().await;
-}
-
-fn the_examples_of_the_manual_run(lab: &TestCluster, home: &ClientFolder) {
-    let expected = format!("owner: {}\n", owner(&lab.status().unwrap()).unwrap());
-    for (language, interpreter, file) in [
-        ("python", &["python3"][..], "example.py"),
-        ("js", &["node"], "example.mjs"),
-        ("bash", &["bash", "-e"], "example.sh"),
-        ("go", &["go", "run"], "example.go"),
-    ] {
-        if language == "go" && require("go").is_none() {
-            continue;
+        let sessions = [("python3", "session.py"), ("node", "session.mjs"), ("bash", "session.sh")].map(
+            |(interpreter, script)| {
+                let output = home.file(&format!("{script}.out"));
+                let mut command = home.command(&[interpreter], &home.packages.join(script));
+                Session(command.stdout(File::create(&output).unwrap()).spawn().unwrap(), output)
+            },
+        );
+        wait_for_lines(&sessions, "ready", &[1; 3]);
+        File::create(home.file("go")).unwrap();
+        for _ in 0..2 {
+            wait_for_progress(&sessions);
+            let (leader, _) = leader_and_followers(&lab);
+            lab.cluster.kill(&TestCluster::node(&leader.name)).await.unwrap();
         }
-        let example = MANUAL.split(&format!("```{language}\n")).nth(1).unwrap().split("```").next().unwrap();
-        fs::write(home.file(file), example).unwrap();
-        let mut command = home.command(interpreter, &home.file(file));
-        command.env("GOCACHE", home.packages.join("go-cache"));
-        let output = run_command(command).assert_success();
-        assert!(output.out.starts_with(&expected), "{language}: {output:?}");
+        wait_for_progress(&sessions);
+        File::create(home.file("stop")).unwrap();
+        wait_for_lines(&sessions, "done", &[1; 3]);
+        lab.ask(&["resume"]).assert_success();
+        wait_for_lines(&sessions, "finished", &[1; 3]);
+
+        // Each change has its own reason, so one that is made twice would be seen twice.
+        let mut made: Vec<_> = sessions.iter().flat_map(|session| session.lines_with("made")).collect();
+        made.sort();
+        for session in &sessions {
+            assert_eq!(session.lines_with("seen"), made, "{}", session.1.display());
+        }
+        println!("each of three clients saw all {} changes once", made.len());
+        lab.stop().await;
+    }
+
+    #[test]
+    fn the_public_api_only_grows() {
+        let Some(packages) = installed_scripts("api-clients") else { return };
+        let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto");
+        let breaking = |input: &Path| {
+            let mut buf = Command::new(packages.join("node_modules/.bin/buf"));
+            buf.arg("breaking").arg(input).arg("--against").arg(proto.join("released.binpb"));
+            buf.env("BUF_CACHE_DIR", packages.join("buf-cache"));
+            run_command(buf)
+        };
+        breaking(&proto).assert_success();
+
+        // The check itself must notice a removed method.
+        let copy = tempfile::tempdir().unwrap();
+        assert!(
+            Command::new("cp")
+                .arg("-r")
+                .arg(proto.join("twinsite"))
+                .arg(copy.path())
+                .status()
+                .unwrap()
+                .success()
+        );
+        let file = copy.path().join("twinsite/v1/cluster.proto");
+        fs::write(&file, fs::read_to_string(&file).unwrap().replace("rpc Explain(", "rpc Describe("))
+            .unwrap();
+        let output = breaking(copy.path());
+        assert!(output.code == 100 && output.out.contains("Explain"), "{output:?}");
     }
 }
 
-#[test]
-fn the_public_api_only_grows() {
-    let Some(packages) = installed_scripts("api-clients") else { return };
-    let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto");
-    let breaking = |input: &Path| {
-        let mut buf = Command::new(packages.join("node_modules/.bin/buf"));
-        buf.arg("breaking").arg(input).arg("--against").arg(proto.join("released.binpb"));
-        buf.env("BUF_CACHE_DIR", packages.join("buf-cache"));
-        run_command(buf)
-    };
-    breaking(&proto).assert_success();
+mod manual {
+    use super::*;
 
-    // The check itself must notice a removed method.
-    let copy = tempfile::tempdir().unwrap();
-    assert!(
-        Command::new("cp").arg("-r").arg(proto.join("twinsite")).arg(copy.path()).status().unwrap().success()
-    );
-    let file = copy.path().join("twinsite/v1/cluster.proto");
-    fs::write(&file, fs::read_to_string(&file).unwrap().replace("rpc Explain(", "rpc Describe(")).unwrap();
-    let output = breaking(copy.path());
-    assert!(output.code == 100 && output.out.contains("Explain"), "{output:?}");
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn the_examples_of_the_manual_run() {
+        let Some(packages) = installed_scripts("api-clients") else { return };
+        let lab = cluster().await;
+        let home = ClientFolder::new(&lab, packages);
+
+        let expected = format!("owner: {}\n", owner(&lab.status().unwrap()).unwrap());
+        for (language, interpreter, file) in [
+            ("python", &["python3"][..], "example.py"),
+            ("js", &["node"], "example.mjs"),
+            ("bash", &["bash", "-e"], "example.sh"),
+            ("go", &["go", "run"], "example.go"),
+        ] {
+            if language == "go" && require("go").is_none() {
+                continue;
+            }
+            let example =
+                MANUAL.split(&format!("```{language}\n")).nth(1).unwrap().split("```").next().unwrap();
+            fs::write(home.file(file), example).unwrap();
+            let mut command = home.command(interpreter, &home.file(file));
+            command.env("GOCACHE", home.packages.join("go-cache"));
+            let output = run_command(command).assert_success();
+            assert!(output.out.starts_with(&expected), "{language}: {output:?}");
+        }
+    }
 }

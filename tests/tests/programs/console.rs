@@ -12,27 +12,6 @@ use twinsite_tests::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_console_works_in_a_browser() {
-    let Some(packages) = installed_scripts("browser") else { return };
-    let Some(chromium) = require("chromium") else { return };
-    let lab = cluster().await;
-    let folder = lab.cluster.directory();
-    let admin = fs::read_to_string(folder.join("client.toml")).unwrap();
-    fs::write(folder.join("viewer.toml"), admin.replace("operator.", "viewer.")).unwrap();
-    let pid = |name| json!(lab.cluster.pids().of(&TestCluster::node(name)));
-    let pids: Map<_, _> =
-        lab.cluster.layout().nodes.iter().map(|node| (node.name.to_string(), pid(&node.name))).collect();
-    let shown_within = time_limit(Duration::from_millis(500));
-    let setup = json!({ "program": program(), "chromium": chromium, "folder": folder, "floating": lab.cluster.layout().floating, "pids": pids, "pictures": packages.join("pictures"), "failoverShownWithinMs": shown_within.as_millis() });
-    let mut node = Command::new("node");
-    node.arg(packages.join("console.mjs")).arg(setup.to_string());
-    let output = run_command(node);
-    assert_eq!(output.code, 0, "{}{}", output.out, output.err);
-    print!("{}", output.out);
-    lab.cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn top_follows_a_move_and_restores_the_terminal() {
     let lab = cluster().await;
     let (folder, before) = (lab.cluster.directory(), owner(&lab.status().unwrap()).unwrap());
@@ -54,5 +33,42 @@ async fn top_follows_a_move_and_restores_the_terminal() {
     terminal.stdin.as_mut().unwrap().write_all(b"q").unwrap();
     shows("\u{1b}[?1049l");
     assert!(terminal.wait().unwrap().success());
-    lab.cluster.stop().await;
+    lab.stop().await;
+}
+
+mod sample {
+    use super::*;
+
+    /// The browser takes every core.
+    mod alone {
+        use super::*;
+
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        async fn the_console_works_in_a_browser() {
+            let Some(packages) = installed_scripts("browser") else { return };
+            let Some(chromium) = require("chromium") else { return };
+            let mut lab = cluster().await;
+            let folder = lab.cluster.directory();
+            let admin = fs::read_to_string(folder.join("client.toml")).unwrap();
+            fs::write(folder.join("viewer.toml"), admin.replace("operator.", "viewer.")).unwrap();
+            let pid = |name| json!(lab.cluster.pids().of(&TestCluster::node(name)));
+            let pids: Map<_, _> = lab
+                .cluster
+                .layout()
+                .nodes
+                .iter()
+                .map(|node| (node.name.to_string(), pid(&node.name)))
+                .collect();
+            let shown_within = time_limit(Duration::from_millis(500));
+            let setup = json!({ "program": program(), "chromium": chromium, "folder": folder, "floating": lab.cluster.layout().floating, "pids": pids, "pictures": packages.join("pictures"), "failoverShownWithinMs": shown_within.as_millis() });
+            let mut node = Command::new("node");
+            node.arg(packages.join("console.mjs")).arg(setup.to_string());
+            let output = run_command(node);
+            assert_eq!(output.code, 0, "{}{}", output.out, output.err);
+            print!("{}", output.out);
+            // The script ends with a cluster without nodes.
+            lab.expect_all_nodes_killed();
+            lab.stop().await;
+        }
+    }
 }

@@ -25,7 +25,7 @@ async fn a_watch_never_ends_or_idles_without_its_reason() {
     a_slow_reader_gets_its_reason(&api).await;
     let (leader, followers) = leader_and_followers(&lab);
     a_lost_quorum_is_reported(&mut lab, &leader, &followers).await;
-    lab.cluster.stop().await;
+    lab.stop().await;
 }
 
 fn events(lines: &[Value]) -> Vec<&Value> {
@@ -187,33 +187,39 @@ async fn measure_changes(lab: &TestCluster, leader: &NodeLayout, label: &str) ->
     revisions
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_thousand_watchers_get_every_change() {
-    let lab = cluster().await;
-    let (leader, _) = leader_and_followers(&lab);
-    measure_changes(&lab, &leader, "without watchers").await;
-    let mut watchers = JoinSet::new();
-    // Each node has 20 connections with 10 watches.
-    for node in lab.cluster.layout().nodes.iter().cycle().take(100) {
-        let mut client = ClusterServiceClient::new(channel(&lab, node).await);
-        for _ in 0..10 {
-            let request =
-                v1::WatchRequest { kinds: vec!["paused".to_owned()], ..v1::WatchRequest::default() };
-            let mut watch = client.watch(request).await.unwrap().into_inner();
-            watchers.spawn(async move {
-                let mut revisions = Vec::new();
-                while revisions.len() < count("TWINSITE_WATCH_SECONDS", 3) {
-                    if let Some(Message::Change(change)) = watch.message().await.unwrap().unwrap().message {
-                        revisions.push(change.revision);
+/// The watchers take every core.
+mod alone {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_thousand_watchers_get_every_change() {
+        let lab = cluster().await;
+        let (leader, _) = leader_and_followers(&lab);
+        measure_changes(&lab, &leader, "without watchers").await;
+        let mut watchers = JoinSet::new();
+        // Each node has 20 connections with 10 watches.
+        for node in lab.cluster.layout().nodes.iter().cycle().take(100) {
+            let mut client = ClusterServiceClient::new(channel(&lab, node).await);
+            for _ in 0..10 {
+                let request =
+                    v1::WatchRequest { kinds: vec!["paused".to_owned()], ..v1::WatchRequest::default() };
+                let mut watch = client.watch(request).await.unwrap().into_inner();
+                watchers.spawn(async move {
+                    let mut revisions = Vec::new();
+                    while revisions.len() < count("TWINSITE_WATCH_SECONDS", 3) {
+                        if let Some(Message::Change(change)) = watch.message().await.unwrap().unwrap().message
+                        {
+                            revisions.push(change.revision);
+                        }
                     }
-                }
-                (revisions, watch)
-            });
+                    (revisions, watch)
+                });
+            }
         }
+        let made = measure_changes(&lab, &leader, "with 1,000 watchers").await;
+        let seen = tokio::time::timeout(SOON, watchers.join_all()).await.unwrap();
+        assert_eq!(seen.iter().filter(|(revisions, _)| *revisions == made).count(), 1_000);
+        drop(seen);
+        lab.stop().await;
     }
-    let made = measure_changes(&lab, &leader, "with 1,000 watchers").await;
-    let seen = tokio::time::timeout(SOON, watchers.join_all()).await.unwrap();
-    assert_eq!(seen.iter().filter(|(revisions, _)| *revisions == made).count(), 1_000);
-    drop(seen);
-    lab.cluster.stop().await;
 }

@@ -171,41 +171,8 @@ fn ask(client: &mut RedisClient, words: &[&str]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sessions_survive_every_redis_fault() {
-    let Some(mut lab) = TestCluster::start_with_managed_redis().await else { return };
-    for round in 0..count("TWINSITE_ROUNDS", 1) {
-        for fault in ["kill", "freeze", "node"] {
-            let primary = lab.redis_pair();
-            let clients = Clients::start(&lab);
-            clients.wait_for_writes();
-            let server = ProcessName::ManagedRedis(primary.clone());
-            let node = TestCluster::node(&primary);
-            match fault {
-                "kill" => lab.cluster.kill(&server).await.unwrap(),
-                "freeze" => lab.cluster.freeze(&server).unwrap(),
-                _ => lab.cluster.kill(&node).await.unwrap(),
-            }
-            lab.wait_for_other_primary(&primary);
-            clients.wait_for_writes();
-            if fault == "freeze" {
-                lab.cluster.thaw(&server).unwrap();
-            }
-            lab.start_missing();
-            lab.redis_pair();
-            clients.wait_for_writes();
-            let errors = clients.errors.load(Ordering::Relaxed);
-            let lost = clients.end(&lab, lab.endpoint("sbg-2"));
-            println!(
-                "round {round}, {fault} of the Redis beside {primary}: {lost} writes lost, {errors} errors"
-            );
-            assert_eq!(errors, 0, "the other server takes over before any command times out");
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn an_isolated_site_stops_using_its_redis_before_failover() {
-    let Some(mut lab) = TestCluster::start_with_managed_redis().await else { return };
+    let Some(lab) = TestCluster::start_with_managed_redis().await else { return };
     for _ in 0..count("TWINSITE_ROUNDS", 1) {
         let primary = lab.redis_pair();
         let layout = lab.cluster.layout();
@@ -216,8 +183,7 @@ async fn an_isolated_site_stops_using_its_redis_before_failover() {
         lab.wait_for_other_primary(&primary);
         clients.wait_for_writes();
         cut_off(&lab, &site, false);
-        // The guardian kills an isolated owner that is late with its release. On a real host, systemd starts it again.
-        lab.wait_supervised("every node", SOON, twinsite_tests::all_are_reporting);
+        lab.wait("every node", SOON, twinsite_tests::all_are_reporting);
         assert_ne!(lab.redis_pair(), primary, "the other site went on");
         clients.wait_for_writes();
         let errors = clients.errors.load(Ordering::Relaxed);
@@ -554,4 +520,41 @@ async fn a_cut_loses_no_key_to_an_empty_replica() {
         assert_eq!(ask(&mut server(&lab, node), &exists), ":269", "keys beside {node}");
     }
     assert!(has_alarm);
+}
+
+mod sample {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn sessions_survive_every_redis_fault() {
+        let Some(mut lab) = TestCluster::start_with_managed_redis().await else { return };
+        for round in 0..count("TWINSITE_ROUNDS", 1) {
+            for fault in ["kill", "freeze", "node"] {
+                let primary = lab.redis_pair();
+                let clients = Clients::start(&lab);
+                clients.wait_for_writes();
+                let server = ProcessName::ManagedRedis(primary.clone());
+                let node = TestCluster::node(&primary);
+                match fault {
+                    "kill" => lab.cluster.kill(&server).await.unwrap(),
+                    "freeze" => lab.cluster.freeze(&server).unwrap(),
+                    _ => lab.cluster.kill(&node).await.unwrap(),
+                }
+                lab.wait_for_other_primary(&primary);
+                clients.wait_for_writes();
+                if fault == "freeze" {
+                    lab.cluster.thaw(&server).unwrap();
+                }
+                lab.start_missing();
+                lab.redis_pair();
+                clients.wait_for_writes();
+                let errors = clients.errors.load(Ordering::Relaxed);
+                let lost = clients.end(&lab, lab.endpoint("sbg-2"));
+                println!(
+                    "round {round}, {fault} of the Redis beside {primary}: {lost} writes lost, {errors} errors"
+                );
+                assert_eq!(errors, 0, "the other server takes over before any command times out");
+            }
+        }
+    }
 }

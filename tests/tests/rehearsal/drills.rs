@@ -371,64 +371,6 @@ fn ctrl_c_aborts_cleanly_and_a_second_one_exits() {
 }
 
 #[test]
-fn a_lab_is_cleaned_up_after_a_killed_runner() {
-    if !lab_is_possible() {
-        return;
-    }
-    let reports = Reports::new();
-    let scenario = slow_scenario(reports.path(), "disk_mib = 32\n[guards]\nnetwork = \"lab\"");
-    let mut running = reports.begin(&[scenario.to_str().unwrap(), "--embedded"]);
-    running.wait_for("kill -9");
-    let pid = running.child.id();
-    let processes = descendants(pid);
-    assert!(processes.len() > 10 && lab_namespaces(pid).len() >= 12);
-    let mounts = || {
-        let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
-        let ours = |line: &&str| line.starts_with(&format!("twinsite-lab-{pid}-"));
-        mounts.lines().filter(ours).map(str::to_owned).collect::<Vec<_>>()
-    };
-    let folder = PathBuf::from(mounts()[0].split(' ').nth(1).unwrap());
-    // The folder may be on a disk or in memory.
-    let is_ours =
-        |path: &&Path| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"twinsite-"));
-    let folder = folder.ancestors().find(is_ours).unwrap().to_owned();
-    kill_process(Pid::from_child(&running.child), Signal::KILL).unwrap();
-    running.child.wait().unwrap();
-    gone("processes", || {
-        processes
-            .iter()
-            .filter(|incarnation| incarnation.is_alive())
-            .map(|incarnation| format!("{incarnation:?}"))
-            .collect()
-    });
-    gone("namespaces", || lab_namespaces(pid));
-    gone("mounts", mounts);
-    gone("files", || if folder.exists() { vec![folder.display().to_string()] } else { Vec::new() });
-    assert_eq!(reports.history(), Vec::<Value>::new(), "no step is half done");
-    // Its claim is now stale.
-    reports.ask(&["abort"]).assert_one_line(&["no drill runs"]);
-}
-
-#[test]
-fn as_root_a_drill_runs_in_a_lab() {
-    if !lab_is_possible() {
-        return;
-    }
-    let reports = Reports::new();
-    let output = reports.ask(&["run", "switchover", "--embedded", "--profile", "wan", "--json"]);
-    let report = output.json();
-    assert_drill_holds(&report);
-    assert_eq!(output.code == 0, report["verdict"] == "pass", "{output:?}");
-    assert_eq!(
-        (&report["origin"], &report["audit"]["two_hosts_ms"]),
-        (&"lab".into(), &0.into()),
-        "{report:#}"
-    );
-    let page = reports.ask(&["report", "--format", "html"]).out;
-    assert!(page.contains("probes answered by"), "{page}");
-}
-
-#[test]
 fn without_root_the_error_gives_the_remedy() {
     let folder = tempfile::tempdir().unwrap();
     let own = folder.path().join("twinsite");
@@ -454,4 +396,68 @@ fn without_root_the_error_gives_the_remedy() {
     assert_drill_holds(&output.json());
     assert_eq!(output.json()["origin"], "loopback", "{output:?}");
     assert!(output.err.lines().any(|line| line.starts_with("on loopback addresses; as root,")), "{output:?}");
+}
+
+/// Another cluster would remove the leftovers of a killed runner, or delay the requests of a drain.
+mod alone {
+    use super::*;
+
+    #[test]
+    fn a_lab_is_cleaned_up_after_a_killed_runner() {
+        if !lab_is_possible() {
+            return;
+        }
+        let reports = Reports::new();
+        let scenario = slow_scenario(reports.path(), "disk_mib = 32\n[guards]\nnetwork = \"lab\"");
+        let mut running = reports.begin(&[scenario.to_str().unwrap(), "--embedded"]);
+        running.wait_for("kill -9");
+        let pid = running.child.id();
+        let processes = descendants(pid);
+        assert!(processes.len() > 10 && lab_namespaces(pid).len() >= 12);
+        let mounts = || {
+            let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
+            let ours = |line: &&str| line.starts_with(&format!("twinsite-lab-{pid}-"));
+            mounts.lines().filter(ours).map(str::to_owned).collect::<Vec<_>>()
+        };
+        let folder = PathBuf::from(mounts()[0].split(' ').nth(1).unwrap());
+        // The folder may be on a disk or in memory.
+        let is_ours = |path: &&Path| {
+            path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"twinsite-"))
+        };
+        let folder = folder.ancestors().find(is_ours).unwrap().to_owned();
+        kill_process(Pid::from_child(&running.child), Signal::KILL).unwrap();
+        running.child.wait().unwrap();
+        gone("processes", || {
+            processes
+                .iter()
+                .filter(|incarnation| incarnation.is_alive())
+                .map(|incarnation| format!("{incarnation:?}"))
+                .collect()
+        });
+        gone("namespaces", || lab_namespaces(pid));
+        gone("mounts", mounts);
+        gone("files", || if folder.exists() { vec![folder.display().to_string()] } else { Vec::new() });
+        assert_eq!(reports.history(), Vec::<Value>::new(), "no step is half done");
+        // Its claim is now stale.
+        reports.ask(&["abort"]).assert_one_line(&["no drill runs"]);
+    }
+
+    #[test]
+    fn as_root_a_drill_runs_in_a_lab() {
+        if !lab_is_possible() {
+            return;
+        }
+        let reports = Reports::new();
+        let output = reports.ask(&["run", "switchover", "--embedded", "--profile", "wan", "--json"]);
+        let report = output.json();
+        assert_drill_holds(&report);
+        assert_eq!(output.code == 0, report["verdict"] == "pass", "{output:?}");
+        assert_eq!(
+            (&report["origin"], &report["audit"]["two_hosts_ms"]),
+            (&"lab".into(), &0.into()),
+            "{report:#}"
+        );
+        let page = reports.ask(&["report", "--format", "html"]).out;
+        assert!(page.contains("probes answered by"), "{page}");
+    }
 }

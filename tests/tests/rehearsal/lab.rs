@@ -90,27 +90,34 @@ fn the_comparison_detects_two_answering_hosts() {
     assert_eq!(killed["trials"][0]["after"].as_array().unwrap().len(), 2, "{killed:#}");
 }
 
-/// The next lab removes the leftovers of a killed runner.
-#[test]
-fn the_next_lab_cleans_up_a_killed_one() {
-    if !lab_is_possible() {
-        return;
+/// This test looks for leftovers, which any other lab would remove.
+mod alone {
+    use super::*;
+
+    /// The next lab removes the leftovers of a killed runner.
+    #[test]
+    fn the_next_lab_cleans_up_a_killed_one() {
+        if !lab_is_possible() {
+            return;
+        }
+        let mut first = Command::new(program());
+        first.args(["demo", "--lab", "--embedded"]).stdout(Stdio::null()).stderr(Stdio::null());
+        let mut first = first.spawn().unwrap();
+        wait_until("all namespaces", SOON, || lab_namespaces(first.id()).len() >= 12);
+        kill_process(Pid::from_child(&first), Signal::KILL).unwrap();
+        first.wait().unwrap();
+        assert!(!lab_namespaces(first.id()).is_empty(), "no process was there to remove them");
+        run_drill("owner-killed", &["--lab", "--embedded"]);
+        assert_eq!(lab_namespaces(first.id()), Vec::<String>::new());
+        let names = fs::read_dir("/run/netns")
+            .unwrap()
+            .filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+        // Labs of live processes belong to other tests.
+        let is_left = |name: &String| {
+            let pid =
+                name.strip_prefix("twinsite-lab-").and_then(|rest| rest.split('-').next()?.parse().ok());
+            pid.is_some_and(|pid| ProcessIdentity::of(pid).is_none())
+        };
+        assert_eq!(names.filter(is_left).collect::<Vec<_>>(), Vec::<String>::new(), "and no file of its own");
     }
-    let mut first = Command::new(program());
-    first.args(["demo", "--lab", "--embedded"]).stdout(Stdio::null()).stderr(Stdio::null());
-    let mut first = first.spawn().unwrap();
-    wait_until("all namespaces", SOON, || lab_namespaces(first.id()).len() >= 12);
-    kill_process(Pid::from_child(&first), Signal::KILL).unwrap();
-    first.wait().unwrap();
-    assert!(!lab_namespaces(first.id()).is_empty(), "no process was there to remove them");
-    run_drill("owner-killed", &["--lab", "--embedded"]);
-    assert_eq!(lab_namespaces(first.id()), Vec::<String>::new());
-    let names =
-        fs::read_dir("/run/netns").unwrap().filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-    // Labs of live processes belong to other tests.
-    let is_left = |name: &String| {
-        let pid = name.strip_prefix("twinsite-lab-").and_then(|rest| rest.split('-').next()?.parse().ok());
-        pid.is_some_and(|pid| ProcessIdentity::of(pid).is_none())
-    };
-    assert_eq!(names.filter(is_left).collect::<Vec<_>>(), Vec::<String>::new(), "and no file of its own");
 }

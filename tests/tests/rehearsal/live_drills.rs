@@ -5,9 +5,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use twinsite_drill::scenario::topology::StoreChoice;
+use twinsite_model::NodeName;
 use twinsite_model::spec::{BlockedWindow, ClusterSpec, from_json, to_json};
-use twinsite_model::{NodeName, Profile};
 use twinsite_tests::{CommandOutput, TestCluster, owner, program};
 
 /// Timeout for any expected effect.
@@ -31,9 +30,9 @@ fn scenario(lab: &TestCluster, name: &str, rest: &str) -> String {
 }
 
 async fn start() -> TestCluster {
-    let mut lab = TestCluster::start_with(StoreChoice::Embedded, Profile::Wan).await;
+    let lab = TestCluster::start_small().await;
     lab.settle_leader();
-    lab.wait_supervised("all is well", SOON, is_well);
+    lab.wait("all is well", SOON, is_well);
     lab
 }
 
@@ -131,7 +130,7 @@ async fn a_drill_is_planned_run_and_remembered_by_every_node() {
 
     // The setup guide names this built-in drill.
     assert!(run(&lab, &["switchover-and-back", "--plan"]).assert_success().out.contains("outage"));
-    lab.cluster.stop().await;
+    lab.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -176,7 +175,7 @@ async fn unsafe_live_drills_are_refused_in_one_line() {
     assert_eq!((output.code, &output.json()["outcome"]), (1, &"aborted".into()), "{output:?}");
     assert!(output.out.contains("limits.http_gap is 1 ms"), "{}", output.out);
     assert_eq!(owner_now(&lab)[..3], before[..3]);
-    lab.cluster.stop().await;
+    lab.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -222,5 +221,5 @@ async fn a_drill_can_be_aborted_even_without_its_runner() {
     lab.cluster.start_process(&TestCluster::node(&witness)).unwrap();
     let status = lab.wait("all is well, and the address is served where it was left", SOON, is_well);
     assert!(owner(&status).is_some_and(|owner| owner[..3] != home), "{status:#}");
-    lab.cluster.stop().await;
+    lab.stop().await;
 }

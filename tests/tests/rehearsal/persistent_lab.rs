@@ -293,31 +293,6 @@ fn invalid_control_requests_are_refused(lab: &Lab) {
     assert_whole(lab);
 }
 
-#[test]
-fn a_killed_lab_is_reported_and_can_be_removed() {
-    if !lab_is_possible() {
-        return;
-    }
-    let lab = Lab::up("killed", &["--nodes-per-site", "1", "--instances-per-site", "1"], &[]);
-    let (name, pid, lived) = (lab.name.clone(), supervisor_pid(&lab), process_ids(&lab));
-    kill_process(Pid::from_raw(i32::try_from(pid).unwrap()).unwrap(), Signal::KILL).unwrap();
-    wait_until("all its processes have ended with it", SOON, || {
-        lived.iter().all(|incarnation| !incarnation.is_alive())
-    });
-    assert!(!lab_namespaces(pid).is_empty(), "no process was there to remove them");
-    let output = lab.control("status", &[]);
-    output.assert_one_line(&[&name, "is gone", "lab down"]);
-    assert_eq!(output.code, 4);
-    assert!(output.out.contains("NO SUPERVISOR"), "{output:?}");
-    let output = lab.control("status", &["--json"]);
-    assert_eq!((&output.json()["state"], output.code), (&Value::from("killed"), 4));
-    lab.control("shell", &["gra-1", "--", "true"]).assert_one_line(&["is gone", "lab down"]);
-
-    assert!(lab.done("down", &[]).contains("the leftovers"));
-    assert_gone(&name, pid, &lived);
-    assert!(lab.done("down", &[]).contains("no lab called"));
-}
-
 /// An interrupted start and a failed start are both cleaned up completely.
 #[test]
 fn a_failed_start_is_cleaned_up() {
@@ -416,5 +391,35 @@ fn without_root_the_error_gives_the_remedy() {
             command.uid(65_534).gid(65_534);
         }
         run_command(command).assert_one_line(&["needs root", "sudo", "twinsite demo"]);
+    }
+}
+
+/// This test looks for leftovers, which any other lab would remove.
+mod alone {
+    use super::*;
+
+    #[test]
+    fn a_killed_lab_is_reported_and_can_be_removed() {
+        if !lab_is_possible() {
+            return;
+        }
+        let lab = Lab::up("killed", &["--nodes-per-site", "1", "--instances-per-site", "1"], &[]);
+        let (name, pid, lived) = (lab.name.clone(), supervisor_pid(&lab), process_ids(&lab));
+        kill_process(Pid::from_raw(i32::try_from(pid).unwrap()).unwrap(), Signal::KILL).unwrap();
+        wait_until("all its processes have ended with it", SOON, || {
+            lived.iter().all(|incarnation| !incarnation.is_alive())
+        });
+        assert!(!lab_namespaces(pid).is_empty(), "no process was there to remove them");
+        let output = lab.control("status", &[]);
+        output.assert_one_line(&[&name, "is gone", "lab down"]);
+        assert_eq!(output.code, 4);
+        assert!(output.out.contains("NO SUPERVISOR"), "{output:?}");
+        let output = lab.control("status", &["--json"]);
+        assert_eq!((&output.json()["state"], output.code), (&Value::from("killed"), 4));
+        lab.control("shell", &["gra-1", "--", "true"]).assert_one_line(&["is gone", "lab down"]);
+
+        assert!(lab.done("down", &[]).contains("the leftovers"));
+        assert_gone(&name, pid, &lived);
+        assert!(lab.done("down", &[]).contains("no lab called"));
     }
 }

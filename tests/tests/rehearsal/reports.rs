@@ -38,7 +38,7 @@ fn page(folder: &Path) -> String {
 async fn survivors_report_a_failover_but_not_a_planned_move() {
     let mut lab = TestCluster::start_with(StoreChoice::Embedded, Profile::Wan).await;
     let settled = |status: &Value| status["floating_ips"][0]["moving"].is_null();
-    let status = lab.wait_supervised("an owner", SOON, |status| owner(status).is_some() && settled(status));
+    let status = lab.wait("an owner", SOON, |status| owner(status).is_some() && settled(status));
     let home: NodeName = owner(&status).unwrap().parse().unwrap();
     let rto = lab.ask(&["rto"]).out;
     let lines: Vec<_> = rto.lines().collect();

@@ -30,15 +30,31 @@ scenarios! {
     guardian_killed
     ipv6_host_cut
     leader_lost
-    maintenance
     majority_lost
-    node_paused
     one_way_cut
     provider_foreign_move
-    provider_hetzner_switchover
     redis_flushed
     sessions_site_loss
-    site_loss_with_leader
     upstream_down
     upstreams_unreachable
+}
+
+mod sample {
+    use super::run;
+
+    scenarios! {
+        owner_frozen
+        provider_hetzner_switchover
+        site_loss_with_leader
+    }
+}
+
+/// `maintenance` allows no loss. The pause of `node_paused` ends only 200 ms before the guardian may act.
+mod alone {
+    use super::run;
+
+    scenarios! {
+        maintenance
+        node_paused
+    }
 }

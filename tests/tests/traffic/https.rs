@@ -100,12 +100,12 @@ async fn a_session_is_resumed_with_the_node_that_took_over() {
     // The status contains no secrets.
     let output = lab.ask(&["status", "--json"]);
     assert!(!output.out.contains("secret") && !output.out.contains("ticket"), "{}", output.out);
-    lab.cluster.stop().await;
+    lab.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn earlier_specifications_are_listed_and_can_be_restored() {
-    let lab = TestCluster::start(StoreChoice::Embedded).await;
+    let lab = TestCluster::start_small().await;
     let agreed = lab.ask(&["spec", "show"]);
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("cluster.toml");

@@ -229,45 +229,6 @@ fn note(numbers: &Value) {
     writeln!(file, "{numbers}").unwrap();
 }
 
-/// Resource use stays within its limits, admitted clients are served as usual, and the others are rejected quickly.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn tenfold_overload_is_shed() {
-    const ROOM: u32 = 20;
-    /// Number of concurrent overload responses with 4,096 descriptors.
-    const GOODBYES: u32 = 256;
-    /// The default size limit of a request head.
-    const KB_EACH: u64 = 64;
-    let node = Node::start(4_096, ROOM).await;
-    let seconds = count("TWINSITE_OVERLOAD_SECONDS", 4);
-    let capacity = ROOM as usize * 1_000 / WORK.as_millis() as usize;
-    let before = node.memory("VmRSS");
-    let all = storm(&node, 10 * capacity, Duration::from_secs(seconds as u64)).await;
-    let ((good, good_50, good_99), (rejected, rejected_50, rejected_99)) =
-        (waited(&all, ClientOutcome::Answer(200)), waited(&all, ClientOutcome::Answer(503)));
-    let grown = node.memory("VmHWM") - before;
-    let ms = |time: Duration| time.as_secs_f64() * 1e3;
-    let numbers = json!({
-        "seconds": seconds, "clients": all.len(), "served": good, "told": rejected, "grown_kb": grown,
-        "served_ms": [ms(good_50), ms(good_99)], "told_ms": [ms(rejected_50), ms(rejected_99)],
-    });
-    note(&numbers);
-    assert!(good > seconds * capacity / 2, "too few clients were served: {numbers}");
-    assert!(good_99 < WORK + Duration::from_secs(1), "admitted clients wait: {numbers}");
-    assert!(rejected > (all.len() - good) * 8 / 10, "most of the others get no refusal: {numbers}");
-    assert!(rejected_99 < Duration::from_secs(1), "the refusals are late: {numbers}");
-    assert_eq!(waited(&all, ClientOutcome::Nothing).0, 0, "some wait in vain: {numbers}");
-    assert!(grown < u64::from(ROOM + GOODBYES) * KB_EACH, "memory: {numbers}");
-    let refused = node.metric("twinsite_proxy_connections_refused_total{why=\"connections_max\"}");
-    assert!(refused >= rejected as f64, "{refused} were counted: {numbers}");
-    assert_eq!(node.log().matches("the node is full").count(), 1 + seconds / 30, "{}", node.log());
-
-    let requested_at = Instant::now();
-    assert_eq!(ask(node.own, node.client(1)).await.0, ClientOutcome::Answer(200), "it is over");
-    assert!(requested_at.elapsed() < 5 * WORK, "{:?} when it was over", requested_at.elapsed());
-    node.until("no trace of it is left", async || node.metric("twinsite_proxy_open_connections") == 0.0)
-        .await;
-}
-
 /// Idle clients hold as many descriptors as they can get, but the node keeps its own reserve.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn clients_leave_descriptors_to_the_node() {
@@ -339,4 +300,48 @@ async fn clients_wait_when_no_descriptor_is_left() {
     }
     assert!(node.metric("twinsite_accept_failures_total{at=\"api\"}") > 0.0);
     assert_eq!(node.status().json()["floating_ips"][0]["held_by"], token, "the address was given up");
+}
+
+/// The overload takes every core.
+mod alone {
+    use super::*;
+
+    /// Resource use stays within its limits, admitted clients are served as usual, and the others are rejected quickly.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn tenfold_overload_is_shed() {
+        const ROOM: u32 = 20;
+        /// Number of concurrent overload responses with 4,096 descriptors.
+        const GOODBYES: u32 = 256;
+        /// The default size limit of a request head.
+        const KB_EACH: u64 = 64;
+        let node = Node::start(4_096, ROOM).await;
+        let seconds = count("TWINSITE_OVERLOAD_SECONDS", 4);
+        let capacity = ROOM as usize * 1_000 / WORK.as_millis() as usize;
+        let before = node.memory("VmRSS");
+        let all = storm(&node, 10 * capacity, Duration::from_secs(seconds as u64)).await;
+        let ((good, good_50, good_99), (rejected, rejected_50, rejected_99)) =
+            (waited(&all, ClientOutcome::Answer(200)), waited(&all, ClientOutcome::Answer(503)));
+        let grown = node.memory("VmHWM") - before;
+        let ms = |time: Duration| time.as_secs_f64() * 1e3;
+        let numbers = json!({
+            "seconds": seconds, "clients": all.len(), "served": good, "told": rejected, "grown_kb": grown,
+            "served_ms": [ms(good_50), ms(good_99)], "told_ms": [ms(rejected_50), ms(rejected_99)],
+        });
+        note(&numbers);
+        assert!(good > seconds * capacity / 2, "too few clients were served: {numbers}");
+        assert!(good_99 < WORK + Duration::from_secs(1), "admitted clients wait: {numbers}");
+        assert!(rejected > (all.len() - good) * 8 / 10, "most of the others get no refusal: {numbers}");
+        assert!(rejected_99 < Duration::from_secs(1), "the refusals are late: {numbers}");
+        assert_eq!(waited(&all, ClientOutcome::Nothing).0, 0, "some wait in vain: {numbers}");
+        assert!(grown < u64::from(ROOM + GOODBYES) * KB_EACH, "memory: {numbers}");
+        let refused = node.metric("twinsite_proxy_connections_refused_total{why=\"connections_max\"}");
+        assert!(refused >= rejected as f64, "{refused} were counted: {numbers}");
+        assert_eq!(node.log().matches("the node is full").count(), 1 + seconds / 30, "{}", node.log());
+
+        let requested_at = Instant::now();
+        assert_eq!(ask(node.own, node.client(1)).await.0, ClientOutcome::Answer(200), "it is over");
+        assert!(requested_at.elapsed() < 5 * WORK, "{:?} when it was over", requested_at.elapsed());
+        node.until("no trace of it is left", async || node.metric("twinsite_proxy_open_connections") == 0.0)
+            .await;
+    }
 }

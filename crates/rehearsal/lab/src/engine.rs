@@ -22,6 +22,7 @@ pub(crate) mod store_follower;
 
 use crate::layout::Layout;
 pub use backend::{BackendError, DrillBackend};
+pub use conditions::UNORDERED_EXIT;
 pub use error::EngineError;
 use health::wait_healthy;
 use std::sync::Arc;

@@ -17,7 +17,7 @@ mod webhook;
 pub use block::{LoopbackBlock, NoFreeBlockError};
 pub use children::Children;
 pub use children::PidTable;
-pub use cluster::{Cluster, ClusterOptions, RestartedProcess};
+pub use cluster::{Cluster, ClusterOptions, ExitedProcess};
 pub use files::FilesError;
 pub use launcher::Launcher;
 pub use meeting_program::{MeetingProgram, ProgramCommand, ProgramCommandError};

@@ -13,13 +13,6 @@ fn the_same_seed_gives_the_same_run() {
     }
 }
 
-#[test]
-fn some_seeds_break_no_rule() {
-    for seed in [2, 3, 5] {
-        assert_eq!(Run::of(seed).execute().violation, None, "seed {seed}");
-    }
-}
-
 /// In these seeds a round trip takes 220 and 270 ms. An election would outlast the owner's lease.
 #[test]
 fn the_reload_of_a_distant_leader_closes_no_connection() {

@@ -1,4 +1,4 @@
-//! `cargo xtask accept`: runs the parts of tier 3. Each part keeps its report under `target/reports`.
+//! `cargo xtask accept`: runs the strict checks, in parts. Each part keeps its report under `target/reports`.
 //! An interrupted part resumes, as long as the revision is the same.
 
 mod parts;
@@ -6,10 +6,10 @@ mod parts;
 use crate::child::capture;
 use crate::error::{TaskError, describe};
 use crate::folders::{root, target};
-use crate::prerequisites;
 use crate::results::{self, reports};
-use crate::run::{about, build, cargo, output, run, run_within, settle_disk, time_limit};
-use crate::test::take_skipped;
+use crate::run::{about, build, output, run, run_within, settle_disk, time_limit};
+use crate::test::{nextest, prepare, take_skipped};
+use crate::tools::ensure_all;
 use clap::{Args, ValueEnum};
 use parts::{Counts, Job, JobKind, NEEDS_OPTIMISED_PROGRAM, Part};
 use serde::{Deserialize, Serialize};
@@ -79,17 +79,12 @@ impl Item {
 
 pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
     let wanted = if arguments.parts.is_empty() { Part::value_variants() } else { &arguments.parts };
-    prerequisites::for_tests()?;
-    if wanted.contains(&Part::Packages) {
-        prerequisites::for_packages();
-    }
-    if wanted.contains(&Part::Founding) {
-        prerequisites::for_services();
-    }
+    // The drills use these programs.
+    ensure_all(&[("redis-server", "redis-server"), ("nft", "nftables")]);
     let (counts, suffix) = if arguments.long { (Counts::Long, "-long") } else { (Counts::Short, "") };
     let revision = revision();
     let given = arguments.program.as_deref().map(absolute).transpose()?;
-    let drill_program = given.clone().unwrap_or_else(|| target().join("quick/twinsite"));
+    let drill_program = given.clone().unwrap_or_else(|| target().join("debug/twinsite"));
     let mut planned = Vec::new();
     for part in wanted {
         let (mut jobs, part) = (part.jobs(counts, &drill_program)?, part.name() + suffix);
@@ -107,13 +102,15 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
     let expected = planned.iter().flat_map(|(_, _, jobs)| jobs).map(|job| job.expected).sum();
     anstream::println!("expected duration after the build: {}", about(expected));
     run(&mut build())?;
-    if planned.iter().flat_map(|(_, _, jobs)| jobs).any(|job| job.kind == JobKind::Tests) {
-        // The deadline of an item does not include a build.
-        run(build().arg("--all-targets"))?;
+    for job in planned.iter().flat_map(|(_, _, jobs)| jobs) {
+        // The deadline of an item includes neither a build nor a download.
+        if let JobKind::Tests { filter } = &job.kind {
+            prepare(nextest("list").args(["--workspace", "--filterset", filter]))?;
+        }
     }
     let jobs = planned.iter_mut().flat_map(|(_, _, jobs)| jobs);
     for job in jobs.filter(|job| job.item == NEEDS_OPTIMISED_PROGRAM) {
-        job.command.env("TWINSITE_PROGRAM", given.clone().map_or_else(build_optimised, Ok)?);
+        job.command.env("TWINSITE_PROGRAM", given.clone().map_or_else(crate::package::build_program, Ok)?);
     }
     settle_disk()?;
     let _awake = CpuIdleInhibitor::keep();
@@ -126,12 +123,6 @@ pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
 
 fn absolute(path: &Path) -> Result<PathBuf, TaskError> {
     fs::canonicalize(path).map_err(|source| TaskError::File { path: path.to_owned(), source })
-}
-
-fn build_optimised() -> Result<PathBuf, TaskError> {
-    anstream::println!("building with `release`; a first build takes about 25 min on two cores");
-    run(&mut cargo(&["build", "--release", "--package", "twinsite"]))?;
-    Ok(target().join("release/twinsite"))
 }
 
 fn run_part(part: &str, revision: &str, mut report: Report, jobs: Vec<Job>) -> Result<usize, TaskError> {

@@ -88,7 +88,7 @@ fn train(program: &Path, raw: &Path) -> Result<(), TaskError> {
     ensure_all(&[("h2load", "nghttp2-client"), ("redis-server", "redis-server")]);
     run(build().args(["--bin", "twinsite-bench"]))?;
     let bench = |arguments: &[&str]| {
-        let mut command = Command::new(target().join("quick/twinsite-bench"));
+        let mut command = Command::new(target().join("debug/twinsite-bench"));
         command.args(arguments).args(["--rounds", "1", "--twinsite"]).arg(program);
         command.env("LLVM_PROFILE_FILE", raw.join("%m.profraw"));
         command

@@ -28,8 +28,17 @@ pub fn run_all(arguments: &FuzzArguments) -> Result<(), TaskError> {
         let corpus = target().join("fuzz/corpus").join(reader);
         make_folder(&corpus)?;
         // The readers have no `unsafe`, and a sanitizer would need a nightly compiler.
-        let mut command =
-            cargo(&["fuzz", "run", "--sanitizer", "none", "--fuzz-dir", FOLDER, "--target-dir"]);
+        let mut command = cargo(&[
+            "fuzz",
+            "run",
+            "--dev",
+            "--features=fuzzer",
+            "--sanitizer",
+            "none",
+            "--fuzz-dir",
+            FOLDER,
+            "--target-dir",
+        ]);
         command.arg(target().join("fuzz")).arg(reader).arg(corpus).arg(format!("{FOLDER}/seeds/{reader}"));
         command.args([
             "--",

@@ -8,27 +8,20 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-/// With the profile of the tests, clippy, rustdoc and the tests share their macros and the results of build scripts.
-const SHARED_PROFILE: &str = "--profile=quick";
-
-/// The product's workspace and the packages that have their own, each with its profile and its compiler flags.
-const MANIFESTS: [(&str, &str, Option<&str>); 3] = [
-    ("Cargo.toml", SHARED_PROFILE, None),
-    ("crates/tools/models/Cargo.toml", "--profile=dev", None),
-    ("crates/tools/fuzz/targets/Cargo.toml", "--profile=dev", Some("--cfg fuzzing")),
-];
+/// The product's workspace, and the package that has its own.
+const MANIFESTS: [&str; 2] = ["Cargo.toml", "crates/tools/models/Cargo.toml"];
 
 /// Runs the checks until one fails.
 pub fn run_all() -> Result<(), TaskError> {
-    for (manifest, profile, flags) in MANIFESTS {
+    for manifest in MANIFESTS {
         run(&mut cargo(&["fmt", "--all", "--check", "--manifest-path", manifest]))?;
-        let mut clippy =
-            cargo(&["clippy", "--workspace", "--all-targets", profile, "--manifest-path", manifest]);
-        clippy.envs(flags.map(|flags| ("RUSTFLAGS", flags)));
-        run(clippy.arg("--target-dir").arg(target()).args(["--", "--deny", "warnings"]))?;
     }
-    let mut doc = cargo(&["doc", "--workspace", "--no-deps", "--lib", SHARED_PROFILE]);
-    run(doc.env("RUSTDOCFLAGS", "--cfg tokio_unstable --deny warnings"))?;
+
+    // The feature and the flag add the targets of `cargo fuzz`, and change no dependency of the product.
+    let [product, models] = MANIFESTS;
+    run(clippy(product, &["--features=twinsite-fuzz-targets/targets"]).arg("--cfg=fuzzing"))?;
+    run(&mut clippy(models, &[]))?;
+
     check_scripts()?;
     tools::ensure_cargo_tool(CARGO_DENY)?;
     run(&mut cargo(&["deny", "--log-level", "error", "check", "licenses", "bans", "sources"]))?;
@@ -38,6 +31,18 @@ pub fn run_all() -> Result<(), TaskError> {
         anstream::println!("known vulnerabilities were not checked; `cargo deny fetch db` brings their list");
     }
     Ok(())
+}
+
+fn clippy(manifest: &str, options: &[&str]) -> Command {
+    let mut command = cargo(&["clippy", "--workspace", "--all-targets", "--manifest-path", manifest]);
+    command.args(options).arg("--target-dir").arg(target()).args(["--", "--deny", "warnings"]);
+    command
+}
+
+/// Checks the links and the markup in the crates' documentation.
+pub fn check_documentation() -> Result<(), TaskError> {
+    let mut doc = cargo(&["doc", "--workspace", "--no-deps", "--lib"]);
+    run(doc.env("RUSTDOCFLAGS", "--cfg tokio_unstable --deny warnings")).map(drop)
 }
 
 /// Checks the types in the scripts of `tests/media`, beside their packages.

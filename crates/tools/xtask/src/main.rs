@@ -32,7 +32,7 @@ use std::process::ExitCode;
 #[command(
     name = "cargo xtask",
     about = "Test and package this project",
-    after_help = "Examples:\n  cargo xtask test\n  cargo xtask accept core-drills\n  cargo xtask sim --for 10m\n  cargo xtask bench failover\n  cargo xtask package"
+    after_help = "Examples:\n  cargo xtask test\n  cargo xtask test redis\n  cargo xtask test cluster -- a_full_disk\n  cargo xtask accept core-drills\n  cargo xtask sim --for 10m\n  cargo xtask bench failover\n  cargo xtask package"
 )]
 struct Arguments {
     #[command(subcommand)]
@@ -41,7 +41,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Run the tests of logic, whole processes, labs and real peers; fetches the tools that they need
+    /// Run what `cargo test` leaves out: the other crates, and one test of each kind with real peers and kernels; fetches their tools
     Test(test::TestArguments),
     /// Check format, lints, licences and the sources of dependencies
     Lint,
@@ -53,7 +53,7 @@ enum Task {
     Bench(bench::BenchArguments),
     /// Build the program as a release does, in target/dist
     Dist,
-    /// Build the Debian packages twinsite and twinsite-tools
+    /// Build the Debian package twinsite, in target/package
     Package(package::PackageArguments),
     /// Build the packages, static program, bill of materials and checksums, in target/package
     Release,
@@ -68,7 +68,7 @@ enum Task {
 
 fn main() -> ExitCode {
     let result = match Arguments::parse().task {
-        Task::Test(arguments) => test::run_all(&arguments),
+        Task::Test(arguments) => test::run_selected(&arguments),
         Task::Lint => lint::run_all(),
         Task::Fuzz(arguments) => fuzz::run_all(&arguments),
         Task::Accept(arguments) => accept::run_parts(&arguments),

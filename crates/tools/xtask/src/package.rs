@@ -1,10 +1,9 @@
 //! `cargo xtask package`: builds the Debian package from the program and the files in `deploy`. It uses
 //! debhelper, like Debian's own packages.
 
-use crate::dist::{build_program, build_tool};
 use crate::error::TaskError;
 use crate::folders::{root, target};
-use crate::run::{make_folder, output, run, write};
+use crate::run::{cargo, make_folder, output, run, write};
 use crate::tools::ensure;
 use clap::Args;
 use std::fs;
@@ -20,7 +19,7 @@ const SOURCES: [&str; 6] = ["README.md", "HA_SETUP.md", "SECURITY.md", "docs", "
 /// Arguments of `cargo xtask package`.
 #[derive(Args)]
 pub struct PackageArguments {
-    /// Pack only this program, instead of building one with the profile `dist`
+    /// Pack this program, instead of building one with the profile `release`
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     /// Write the package to this folder [default: target/package]
@@ -28,7 +27,7 @@ pub struct PackageArguments {
     to: Option<PathBuf>,
 }
 
-/// Builds the packages, and prints their paths.
+/// Builds the package, and prints its path.
 pub fn build(arguments: &PackageArguments) -> Result<(), TaskError> {
     let to = match &arguments.to {
         Some(to) => to.clone(),
@@ -36,7 +35,7 @@ pub fn build(arguments: &PackageArguments) -> Result<(), TaskError> {
     };
     match &arguments.program {
         Some(program) => pack(program, None, &to),
-        None => build_and_pack(&to),
+        None => pack(&build_program()?, None, &to),
     }
 }
 
@@ -47,12 +46,15 @@ pub fn empty_folder() -> Result<PathBuf, TaskError> {
     make_folder(&folder).map(|()| folder)
 }
 
-/// Builds and packs `twinsite` and `twinsite-tools`.
-pub fn build_and_pack(to: &Path) -> Result<(), TaskError> {
-    pack(&build_program(&[])?, Some(&build_tool("twinsite-tools")?), to)
+/// Builds the program as `cargo install` does. Returns its path.
+pub fn build_program() -> Result<PathBuf, TaskError> {
+    anstream::println!("building with `release`; a first build takes about 20 min on two cores");
+    run(&mut cargo(&["build", "--release", "--locked", "--package", "twinsite"]))?;
+    Ok(target().join("release/twinsite"))
 }
 
-fn pack(program: &Path, tools: Option<&Path>, to: &Path) -> Result<(), TaskError> {
+/// Packs the program, and with `tools` also the package `twinsite-tools`.
+pub fn pack(program: &Path, tools: Option<&Path>, to: &Path) -> Result<(), TaskError> {
     for (program, package) in [("dpkg-buildpackage", "dpkg-dev"), ("dh", "debhelper")] {
         if !ensure(program, package) {
             return Err(TaskError::Failed(format!(

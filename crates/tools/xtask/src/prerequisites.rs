@@ -2,8 +2,9 @@
 
 use crate::error::TaskError;
 use crate::folders::{root, target};
-use crate::run::{make_folder, output, run};
-use crate::tools::{CARGO_NEXTEST, ensure, ensure_all, ensure_cargo_tool, ensure_nodejs};
+use crate::run::{build, make_folder, output, run};
+use crate::tools::{ensure, ensure_all, ensure_nodejs};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -23,63 +24,51 @@ const DEBIAN_PACKAGES: [&str; 8] = [
     "curl",
 ];
 
-/// Fetches the programs that tests use. A test that still misses its program is skipped, which fails under `CI`.
-pub fn for_tests() -> Result<(), TaskError> {
-    ensure_cargo_tool(CARGO_NEXTEST)?;
-    let faketime = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
-    ensure_all(&[
-        ("redis-server", "redis-server"),
-        ("ip", "iproute2"),
-        ("nft", "nftables"),
-        ("keepalived", "keepalived"),
-        (&faketime, "libfaketime"),
-        ("pebble", "pebble"),
-        ("curl", "curl"),
-        ("jq", "jq"),
-        ("openssl", "openssl"),
-        ("script", "bsdutils"),
-        ("python3", "python3"),
-        ("caddy", "caddy"),
-        ("haproxy", "haproxy"),
-        ("nginx", "nginx"),
-        ("/usr/lib/nginx/modules/ngx_stream_module.so", "libnginx-mod-stream"),
-        ("stress", "stress"),
-        ("groff", "groff-base"),
-        ("scp", "openssh-client"),
-        ("/usr/lib/openssh/sftp-server", "openssh-sftp-server"),
-        ("promtool", "prometheus"),
-        ("h2load", "nghttp2-client"),
-        ("go", "golang-go"),
-        ("chromium", "chromium"),
-        ("firefox-esr", "firefox-esr"),
-        // Without a font, the browser draws no text.
-        ("/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf", "fonts-dejavu-core"),
-    ]);
-    let npm = ["socketio", "redis-clients", "browser", "api-clients"].map(npm_packages);
-    for why in npm.into_iter().chain([python_redis(), python_grpc(), media_worker()]).filter_map(Result::err)
-    {
-        anstream::println!("tests with real clients will be skipped: {why}");
+/// Something that a test needs besides Rust and the program.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Need {
+    /// A program or a file, and the Debian package that has it.
+    Debian(&'static str, &'static str),
+    NodeJs,
+    /// The locked npm packages of this folder in `tests`.
+    Npm(&'static str),
+    PythonGrpc,
+    PythonRedis,
+    /// mediasoup with its worker.
+    MediaWorker,
+    /// A minimal Debian root, and the tools for packaging.
+    DebianRoot,
+    /// The program `twinsite-tools`.
+    SecondProgram,
+}
+
+/// Fetches what is missing. A test that still misses its tool is skipped, which fails under `CI`.
+pub fn fetch(needs: &BTreeSet<Need>) -> Result<(), TaskError> {
+    let packages = needs.iter().filter_map(|need| match need {
+        Need::Debian(program, package) => Some((*program, *package)),
+        _ => None,
+    });
+    ensure_all(&packages.collect::<Vec<_>>());
+
+    if needs.contains(&Need::SecondProgram) {
+        run(build().arg("--bin=twinsite-tools"))?;
+    }
+
+    for need in needs {
+        let fetched = match need {
+            Need::Debian(..) | Need::SecondProgram => continue,
+            Need::NodeJs => ensure_nodejs(),
+            Need::Npm(folder) => npm_packages(folder),
+            Need::PythonGrpc => python_grpc(),
+            Need::PythonRedis => python_redis(),
+            Need::MediaWorker => media_worker(),
+            Need::DebianRoot => debian_root(),
+        };
+        if let Err(why) = fetched {
+            anstream::println!("some tests will be skipped: {why}");
+        }
     }
     Ok(())
-}
-
-/// Fetches the real servers behind the TCP routes of tier 3.
-pub fn for_services() {
-    ensure_all(&[
-        ("turnserver", "coturn"),
-        ("psql", "postgresql"),
-        ("etcd", "etcd-server"),
-        ("patroni", "patroni"),
-        ("/usr/lib/python3/dist-packages/etcd/__init__.py", "python3-etcd"),
-    ]);
-}
-
-/// Fetches what the tests of the package, the image and the playbooks need.
-pub fn for_packages() {
-    ensure_all(&[("ansible-playbook", "ansible-core"), ("buildah", "buildah")]);
-    if let Err(why) = debian_root() {
-        anstream::println!("the tests of the Debian package will be skipped: {why}");
-    }
 }
 
 /// Installs mediasoup with its worker. The first run on a machine compiles it.

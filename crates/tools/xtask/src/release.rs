@@ -1,6 +1,6 @@
 //! `cargo xtask release`: all files of a release. Build paths and build times are kept out of them.
 
-use crate::dist::{build_program, counts};
+use crate::dist::{build_program, build_tool, counts};
 use crate::error::TaskError;
 use crate::run::{run, write};
 use crate::{package, sbom};
@@ -15,7 +15,7 @@ pub fn build() -> Result<(), TaskError> {
     run(Command::new("cp")
         .arg(&program)
         .arg(folder.join(format!("{name}-linux-{}", std::env::consts::ARCH))))?;
-    package::build_and_pack(&folder)?;
+    package::pack(&build_program(&[])?, Some(&build_tool("twinsite-tools")?), &folder)?;
     run(Command::new("cp").arg(counts()?).arg(folder.join(format!("{name}.profdata"))))?;
     write(&folder.join(format!("{name}.cdx.json")), &sbom::document()?)?;
     let checksums = "sha256sum twinsite* > SHA256SUMS && cat SHA256SUMS";

@@ -80,10 +80,10 @@ pub fn about(expected: Duration) -> String {
     format!("about {} min", expected.as_secs().div_ceil(60))
 }
 
-/// Builds the whole workspace with the profile `quick`. A single package would select other features of its
+/// Builds the whole workspace. A single package would select other features of its
 /// dependencies and rebuild them.
 pub fn build() -> Command {
-    cargo(&["build", "--workspace", "--profile=quick"])
+    cargo(&["build", "--workspace"])
 }
 
 #[cfg(test)]
@@ -101,14 +101,15 @@ mod tests {
         run(Command::new("chmod").arg("+x").arg(&wrapper)).unwrap();
         for selection in [
             "build --bin twinsite --features testing",
+            "test",
             "build --workspace",
             "test --workspace --test e2e",
             "test -p twinsite -p twinsite-controller",
         ] {
             let mut command = cargo(&selection.split(' ').collect::<Vec<_>>());
-            command.args(["--offline", "--profile=quick", "--target-dir"]).arg(folder.path());
+            command.args(["--offline", "--target-dir"]).arg(folder.path());
             assert_eq!(output(command.env("RUSTC_WRAPPER", &wrapper)), None);
-            let units = std::fs::read_dir(folder.path().join("quick/.fingerprint")).unwrap().flatten();
+            let units = std::fs::read_dir(folder.path().join("debug/.fingerprint")).unwrap().flatten();
             let builds = units.filter(|unit| unit.file_name().to_string_lossy().starts_with("twinsite-api-"));
             assert_eq!(builds.count(), 1, "`cargo {selection}` builds a library again");
         }

@@ -40,7 +40,7 @@ pub fn unused_seed() -> u64 {
 }
 
 fn sim(arguments: &[&str]) -> Command {
-    let mut command = Command::new(target().join("quick/twinsite"));
+    let mut command = Command::new(target().join("debug/twinsite"));
     command.arg("sim").args(arguments);
     command
 }
@@ -72,7 +72,7 @@ pub fn run(arguments: &SimulateArguments) -> Result<(), TaskError> {
 
 /// Searches a seed for each seeded bug that its stored seed no longer exposes, and rewrites `mistakes.json`.
 pub fn find_seeds(filter: Option<&str>) -> Result<(), TaskError> {
-    let mut command = cargo(&["test", "--profile=quick", "--workspace", "--test", "mistakes"]);
+    let mut command = cargo(&["test", "--workspace", "--test", "mistakes"]);
     command.args(["--", "--nocapture", "--include-ignored"]).env("TWINSITE_UPDATE_SEEDS", "1");
     run_program(command.envs(filter.map(|filter| ("TWINSITE_MISTAKE", filter)))).map(drop)
 }

@@ -11,7 +11,7 @@ use twinsite_tests::{in_namespace, time_limit};
 
 /// Prints the processor time, which includes the proxy. The limit on open files may allow fewer WebSockets.
 #[test]
-fn rare_ten_thousand_websockets_outlast_a_move() {
+fn ten_thousand_websockets_outlast_a_move() {
     let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
     let sockets = (files.saturating_sub(2_000) / 2).min(9_900) as usize;
     let Some(fixture) = start(false, false, sockets) else { return };
@@ -32,7 +32,7 @@ fn rare_ten_thousand_websockets_outlast_a_move() {
 }
 
 #[test]
-fn rare_a_relayed_message_takes_one_more_round_trip_between_the_sites() {
+fn a_relayed_message_takes_one_more_round_trip_between_the_sites() {
     let Some(fixture) = start(false, false, 200) else { return };
     let round_trips = || {
         let records = fixture.wait_for_data(SOON).into_iter().filter(|(kind, _)| *kind == Kind::Talking);

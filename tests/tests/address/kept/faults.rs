@@ -22,7 +22,7 @@ fn the_loss_of_a_keeper_costs_one_reconnect() {
 }
 
 #[test]
-fn rare_other_failures_of_the_relay_cost_one_reconnect() {
+fn other_failures_of_the_relay_cost_one_reconnect() {
     failures_of_the_relay_cost_one_reconnect(&[
         ("freeze", "gra-1"),
         ("kill", "sbg-1"),
@@ -172,7 +172,7 @@ fn replies_that_the_owner_loses_cost_one_reconnect() {
 
 /// The keeper sees only a silence, at one address.
 #[test]
-fn rare_requests_that_the_owner_begins_to_lose_cost_one_reconnect() {
+fn requests_that_the_owner_begins_to_lose_cost_one_reconnect() {
     let Some(fixture) = start(false, false, 5) else { return };
     fixture.switch_to("sbg-1");
     std::thread::sleep(6 * SECOND);
@@ -185,7 +185,7 @@ fn rare_requests_that_the_owner_begins_to_lose_cost_one_reconnect() {
 }
 
 #[test]
-fn rare_packets_that_the_keeper_loses_cost_one_reconnect() {
+fn packets_that_the_keeper_loses_cost_one_reconnect() {
     LOSSES[1..].iter().copied().for_each(lost_packets_cost_one_reconnect);
 }
 
@@ -202,7 +202,7 @@ fn unread_download(fixture: &Fixture) -> TcpStream {
 
 /// No other connection is kept, so no other client vouches for the way.
 #[test]
-fn rare_a_client_that_reads_nothing_or_sleeps_keeps_its_connection() {
+fn a_client_that_reads_nothing_or_sleeps_keeps_its_connection() {
     let Some(fixture) = start_without_clients(false, false) else { return };
     let mut spec = from_toml(&fixture.lab.ask(&["spec", "show"]).assert_success().out).unwrap();
     spec.routes.iter_mut().for_each(|route| route.body_idle_timeout = HumanDuration(2 * SOON));
@@ -221,7 +221,7 @@ fn rare_a_client_that_reads_nothing_or_sleeps_keeps_its_connection() {
 }
 
 #[test]
-fn rare_downloads_on_a_narrow_line_delay_no_message_and_no_lease() {
+fn downloads_on_a_narrow_line_delay_no_message_and_no_lease() {
     let Some(fixture) = start(false, false, 10) else { return };
     fixture.clients.add(Kind::Download, 10, Duration::ZERO);
     fixture.wait_for_data(SOON);

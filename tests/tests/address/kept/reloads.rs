@@ -50,7 +50,7 @@ fn connections_outlast_reloads_of_every_role() {
 }
 
 #[test]
-fn rare_connections_outlast_reloads_with_a_routed_address() {
+fn connections_outlast_reloads_with_a_routed_address() {
     connections_outlast_reloads(true);
 }
 
@@ -81,7 +81,7 @@ fn a_routed_address_stays_through_a_reload_and_refuses_no_client() {
 
 /// The node's exit would end its connections, if it waited two leases for a candidate.
 #[test]
-fn rare_a_reload_waits_for_no_missing_candidate() {
+fn a_reload_waits_for_no_missing_candidate() {
     let Some(fixture) = start(false, false, 5) else { return };
     let mut spec = from_toml(&fixture.lab.ask(&["spec", "show"]).assert_success().out).unwrap();
     spec.timing.lease = Some(HumanDuration(20 * SECOND));

@@ -87,26 +87,26 @@ fn chromium_outlasts_the_active_site() {
 }
 
 #[test]
-fn rare_firefox_outlasts_the_active_site() {
+fn firefox_outlasts_the_active_site() {
     outlasts_the_active_site("firefox-esr");
 }
 
 #[test]
-fn rare_chromium_outlasts_its_entrance() {
+fn chromium_outlasts_its_entrance() {
     outlasts_its_entrance("chromium");
 }
 
 #[test]
-fn rare_firefox_outlasts_its_entrance() {
+fn firefox_outlasts_its_entrance() {
     outlasts_its_entrance("firefox-esr");
 }
 
 #[test]
-fn rare_chromium_outlasts_its_entrance_with_the_long_heartbeat() {
+fn chromium_outlasts_its_entrance_with_the_long_heartbeat() {
     outlasts_its_entrance_with_the_long_heartbeat("chromium");
 }
 
 #[test]
-fn rare_firefox_outlasts_its_entrance_with_the_long_heartbeat() {
+fn firefox_outlasts_its_entrance_with_the_long_heartbeat() {
     outlasts_its_entrance_with_the_long_heartbeat("firefox-esr");
 }

@@ -112,7 +112,7 @@ fn is_primary(status: &Value, name: &str) -> bool {
 
 #[test]
 #[allow(clippy::print_stdout, reason = "the manual has these times")]
-fn rare_writes_resume_after_a_new_primary_a_planned_move_and_a_lost_owner() {
+fn writes_resume_after_a_new_primary_a_planned_move_and_a_lost_owner() {
     if ["patroni", "etcd", "psql", "curl"].into_iter().any(|program| require(program).is_none())
         || !are_possible()
     {

@@ -56,7 +56,7 @@ impl Client {
 }
 
 #[test]
-fn rare_an_allocation_outlasts_a_switchover_and_is_made_again_after_a_failover() {
+fn an_allocation_outlasts_a_switchover_and_is_made_again_after_a_failover() {
     if require("turnserver").and(require("openssl")).and(require("curl")).is_none() || !are_possible() {
         return;
     }

@@ -16,7 +16,7 @@ use super::task_set::TaskSet;
 use crate::error::NodeError;
 use crate::peer::relay_stream::RELAY_PROTOCOL;
 use crate::peer::{self, PeerServerDeps};
-use futures_util::TryStreamExt;
+use futures_util::{StreamExt, TryStreamExt};
 use incoming::{AdmittedConnection, incoming};
 use metrics_exporter_prometheus::PrometheusHandle;
 use std::future::ready;
@@ -119,8 +119,9 @@ pub(super) fn start(
     let accepted =
         accepted.try_filter_map(move |stream| ready(Ok(unless_relayed(stream, relay.as_ref(), &keepers))));
     let stopped = stop.clone().cancelled_owned();
+    // With one type for both streams, the program has only one copy of the large server.
     let serving = supervisor.permanent("the peer server", async move {
-        if let Err(error) = peers.serve_with_incoming_shutdown(accepted, stopped).await {
+        if let Err(error) = peers.serve_with_incoming_shutdown(accepted.boxed(), stopped).await {
             tracing::error!(%error, "peer server failed");
         }
     });
@@ -145,7 +146,7 @@ pub(super) fn start(
         .inspect_ok(|_| record_success());
     let stopped = stop.clone().cancelled_owned();
     tasks.running.spawn(supervisor.permanent("the API server", async move {
-        if let Err(error) = api.serve_with_incoming_shutdown(accepted, stopped).await {
+        if let Err(error) = api.serve_with_incoming_shutdown(accepted.boxed(), stopped).await {
             tracing::error!(%error, "API server failed");
         }
     }));

@@ -3,7 +3,7 @@
 use crate::lab::Prober;
 use crate::lab::host_kernel::HostKernel;
 use crate::layout::Layout;
-use crate::process::{Cluster, PidTable, ProcessError, RestartedProcess};
+use crate::process::{Cluster, ExitedProcess, PidTable, ProcessError};
 use crate::provider::LabProvider;
 use crate::wan;
 use futures_util::future::BoxFuture;
@@ -153,7 +153,10 @@ pub trait DrillBackend: Send {
 
     /// Restarts processes that exited on their own, as a supervisor does, and returns them. Processes stopped
     /// on purpose stay down.
-    fn tend(&mut self) -> Result<Vec<RestartedProcess>, BackendError>;
+    fn tend(&mut self) -> Result<Vec<ExitedProcess>, BackendError>;
+
+    /// Returns the processes that have exited since the last call, although no step had stopped, killed or frozen them.
+    fn take_unordered_exits(&mut self) -> Vec<ExitedProcess>;
 
     /// Returns the last log output of the nodes and guardians.
     fn logs(&self) -> Vec<Log>;
@@ -299,8 +302,12 @@ impl DrillBackend for Cluster {
         Box::pin(async move { Self::rebuild(self, &mut |_| ()).await.map_err(BackendError::new) })
     }
 
-    fn tend(&mut self) -> Result<Vec<RestartedProcess>, BackendError> {
+    fn tend(&mut self) -> Result<Vec<ExitedProcess>, BackendError> {
         Self::tend(self).map_err(BackendError::new)
+    }
+
+    fn take_unordered_exits(&mut self) -> Vec<ExitedProcess> {
+        Self::take_unordered_exits(self)
     }
 
     fn logs(&self) -> Vec<Log> {

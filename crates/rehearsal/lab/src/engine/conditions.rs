@@ -14,6 +14,9 @@ use twinsite_model::{SiteName, Verdict};
 /// The address counts as responding if the last response is more recent than this.
 const RECENT: Duration = Duration::from_millis(300);
 
+/// The start of a timeline's entry about processes that have exited by themselves.
+pub const UNORDERED_EXIT: &str = "exit that no step ordered";
+
 impl Run<'_> {
     /// Returns the cluster's status if it is available, and updates the roles.
     pub(super) async fn status(&mut self) -> Option<ClusterStatus> {
@@ -39,6 +42,11 @@ impl Run<'_> {
 
     /// Restarts processes that exited on their own. A failed restart is ignored here, because the health checks detect it.
     pub(super) fn tend(&mut self) {
+        let exits = self.backend.take_unordered_exits();
+        if !exits.is_empty() {
+            self.record_action(format!("{UNORDERED_EXIT}: {}", list(&exits)));
+        }
+
         let started = self.backend.tend().unwrap_or_default();
         if !started.is_empty() {
             self.record_action(format!("start of processes that had ended: {}", list(&started)));

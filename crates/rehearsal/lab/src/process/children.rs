@@ -6,6 +6,7 @@ use rustix::process::{
     Pid, Signal, getpriority_process, kill_process, kill_process_group, setpriority_process,
 };
 use std::collections::BTreeMap;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
@@ -57,9 +58,25 @@ struct RunningChild {
     stdin: Option<ChildStdin>,
     /// Time since which the process has run without interruption; `None` while it is frozen.
     since: Option<Instant>,
+    /// Whether the process was frozen or killed on purpose. A guardian may kill a node that was frozen.
+    may_be_killed: bool,
+    /// Whether its exit has been judged.
+    is_exit_noted: bool,
 }
 
 impl RunningChild {
+    fn new(mut child: Child, log: &Path) -> Self {
+        let stdin = child.stdin.take();
+        Self {
+            child,
+            log: log.to_owned(),
+            stdin,
+            since: Some(Instant::now()),
+            may_be_killed: false,
+            is_exit_noted: false,
+        }
+    }
+
     fn pid(&self) -> Option<Pid> {
         self.child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?))
     }
@@ -72,6 +89,8 @@ pub struct Children {
     group: Pid,
     running: BTreeMap<ProcessName, RunningChild>,
     pids: PidTable,
+    /// The last exit of each process that nobody had ordered.
+    unordered_exits: BTreeMap<ProcessName, ExitStatus>,
 }
 
 impl Children {
@@ -81,11 +100,15 @@ impl Children {
         // `kill 0` means the whole group, the shell included; frozen members too.
         command.args(["-c", "cat >/dev/null 2>&1; kill -KILL 0"]);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
-        let mut child = command.spawn()?;
-        let stdin = child.stdin.take();
-        let reaper = RunningChild { child, log: PathBuf::new(), stdin, since: None };
+        let reaper = RunningChild::new(command.spawn()?, Path::new(""));
         let group = reaper.pid().ok_or_else(|| io::Error::other("the reaper exited immediately"))?;
-        Ok(Self { reaper, group, running: BTreeMap::new(), pids: PidTable::default() })
+        Ok(Self {
+            reaper,
+            group,
+            running: BTreeMap::new(),
+            pids: PidTable::default(),
+            unordered_exits: BTreeMap::new(),
+        })
     }
 
     /// Process ids of the running children.
@@ -111,13 +134,13 @@ impl Children {
             command.process_group(self.group.as_raw_nonzero().get()).kill_on_drop(true);
             command.spawn()
         });
-        let mut child = spawned.map_err(failed)?;
-        let stdin = child.stdin.take();
+        let child = spawned.map_err(failed)?;
         if let Some(pid) = child.id() {
             self.pids.insert(name.clone(), pid);
         }
-        let running = RunningChild { child, log: log.to_owned(), stdin, since: Some(Instant::now()) };
-        self.running.insert(name.clone(), running);
+
+        self.note_exits();
+        self.running.insert(name.clone(), RunningChild::new(child, log));
         Ok(())
     }
 
@@ -156,6 +179,24 @@ impl Children {
         self.running.iter_mut().filter_map(ended).collect()
     }
 
+    /// Returns the exits since the last call that no signal of the runner explains, also of restarted processes.
+    pub(super) fn take_unordered_exits(&mut self) -> BTreeMap<ProcessName, ExitStatus> {
+        self.note_exits();
+        std::mem::take(&mut self.unordered_exits)
+    }
+
+    fn note_exits(&mut self) {
+        for (name, running) in self.running.iter_mut().filter(|(_, running)| !running.is_exit_noted) {
+            let Ok(Some(status)) = running.child.try_wait() else { continue };
+            running.is_exit_noted = true;
+
+            let was_killed = status.signal() == Some(Signal::KILL.as_raw());
+            if !(was_killed && running.may_be_killed) {
+                self.unordered_exits.insert(name.clone(), status);
+            }
+        }
+    }
+
     /// Sets the nice value of a new process and its later threads, relative to that of this thread. Has no effect without the
     /// permission.
     pub(super) fn change_nice(&self, name: &ProcessName, step: i32) {
@@ -166,8 +207,11 @@ impl Children {
 
     /// Sends a signal. Has no effect on a process that has exited.
     pub fn signal(&mut self, name: &ProcessName, signal: Signal) -> Result<(), ProcessError> {
+        self.note_exits();
+
         let running = self.running.get_mut(name).ok_or_else(|| ProcessError::Unknown(name.clone()))?;
         let Some(pid) = running.pid() else { return Ok(()) };
+        running.may_be_killed |= matches!(signal, Signal::STOP | Signal::KILL);
         match signal {
             Signal::STOP => running.since = None,
             Signal::CONT => running.since = running.since.or_else(|| Some(Instant::now())),

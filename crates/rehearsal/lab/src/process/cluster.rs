@@ -64,15 +64,15 @@ pub struct ClusterOptions {
     pub lab: Option<Arc<LabNetwork>>,
 }
 
-/// A process that exited on its own and was restarted.
+/// A process that exited on its own.
 #[derive(Debug, Clone)]
-pub struct RestartedProcess {
+pub struct ExitedProcess {
     pub process: ProcessName,
-    /// The previous exit status.
+    /// The exit status.
     pub ended: ExitStatus,
 }
 
-impl fmt::Display for RestartedProcess {
+impl fmt::Display for ExitedProcess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ({})", self.process, self.ended)
     }
@@ -274,7 +274,7 @@ impl Cluster {
     /// them. Like the units in `deploy/systemd`, it waits a second and honours the exit status that prevents
     /// a restart. Processes stopped on purpose stay down. So do nodes with a full disk, which would exit
     /// again every second. Full disks are kept full.
-    pub fn tend(&mut self) -> Result<Vec<RestartedProcess>, ProcessError> {
+    pub fn tend(&mut self) -> Result<Vec<ExitedProcess>, ProcessError> {
         for node in self.disks.iter().filter(|(_, disk)| disk.is_full()).map(|(node, _)| node) {
             self.set_disk_full(node, true)?;
         }
@@ -286,10 +286,16 @@ impl Cluster {
             let noticed = *self.ended.entry(process.clone()).or_insert_with(Instant::now);
             if noticed.elapsed() >= RESTART_AFTER {
                 self.start_process(&process)?;
-                started.push(RestartedProcess { process, ended: status });
+                started.push(ExitedProcess { process, ended: status });
             }
         }
         Ok(started)
+    }
+
+    /// Returns the processes that have exited since the last call, although nobody had stopped, killed or frozen them.
+    pub fn take_unordered_exits(&mut self) -> Vec<ExitedProcess> {
+        let exits = self.children.take_unordered_exits().into_iter();
+        exits.map(|(process, ended)| ExitedProcess { process, ended }).collect()
     }
 
     fn has_full_disk(&self, process: &ProcessName) -> bool {

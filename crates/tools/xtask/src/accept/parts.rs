@@ -1,4 +1,4 @@
-//! The parts of tier 3, and the commands that each runs.
+//! The parts of the strict checks, and the commands that each runs.
 
 use crate::drills::{self, Drill};
 use crate::error::TaskError;
@@ -13,7 +13,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-/// A part of tier 3. With the short counts, each is sized for 20 minutes on two cores.
+/// A part of the strict checks. With the short counts, each is sized for 20 minutes on two cores.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Part {
     /// The tests of the crates, with frozen holders of an address and flipped bytes on disk
@@ -76,7 +76,10 @@ pub struct Job {
 pub enum JobKind {
     /// A drill, whose standard output is a JSON report to be kept.
     Drill,
-    Tests,
+    /// The tests that this filterset of nextest selects.
+    Tests {
+        filter: String,
+    },
     Other,
 }
 
@@ -235,10 +238,15 @@ impl TestGroup {
 
 /// Builds a job that runs tests one at a time, with strict times and new random inputs.
 fn strict_tests(item: &str, filter: &str, minutes: u64) -> Job {
-    let mut command = nextest();
-    command.args(["--profile=accept", "--filterset", filter]);
+    let mut command = nextest("run");
+    command.args(["--workspace", "--profile=accept", "--filterset", filter]);
     command.env("TWINSITE_STRICT", "1").env("PROPTEST_RNG_SEED", unused_seed().to_string());
-    Job { item: item.to_owned(), command, kind: JobKind::Tests, expected: Duration::from_mins(minutes) }
+    Job {
+        item: item.to_owned(),
+        command,
+        kind: JobKind::Tests { filter: filter.to_owned() },
+        expected: Duration::from_mins(minutes),
+    }
 }
 
 fn other(item: &str, command: Command, minutes: u64) -> Job {

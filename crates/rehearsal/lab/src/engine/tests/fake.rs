@@ -3,7 +3,7 @@
 use crate::engine::{BackendError, DrillBackend};
 use crate::layout::Layout;
 use crate::meeting::{Meeting, MeetingConfig};
-use crate::process::{LoopbackBlock, PidTable, RestartedProcess};
+use crate::process::{ExitedProcess, LoopbackBlock, PidTable};
 use crate::wan;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -336,8 +336,12 @@ impl DrillBackend for FakeCluster {
         Box::pin(async { Ok(()) })
     }
 
-    fn tend(&mut self) -> Result<Vec<RestartedProcess>, BackendError> {
+    fn tend(&mut self) -> Result<Vec<ExitedProcess>, BackendError> {
         Ok(Vec::new())
+    }
+
+    fn take_unordered_exits(&mut self) -> Vec<ExitedProcess> {
+        Vec::new()
     }
 
     fn logs(&self) -> Vec<Log> {
