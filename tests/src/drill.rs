@@ -32,7 +32,7 @@ pub fn assert_drill_holds(report: &Value) {
     let timeline: Vec<_> =
         timeline.iter().map(|entry| format!("{} {}", entry["at_ms"], entry["what"])).collect();
     let found = format!("{:#}\n{audit:#}\n{}", report["broken"], timeline.join("\n"));
-    assert!(!found.contains(twinsite_lab::engine::UNORDERED_EXIT), "{found}");
+    assert!(!has_unexpected_exit(&timeline), "{found}");
     // Only a lab has these, and it does not probe the hosts of a routed address.
     let of_lab =
         ["two_hosts_ms", "dark_frames", "unreported_ms"].into_iter().filter(|harm| !audit[harm].is_null());
@@ -54,4 +54,16 @@ pub fn assert_drill_holds(report: &Value) {
     for limit in report["limits"].as_array().into_iter().flatten() {
         assert!(limit["median_ms"].is_u64(), "{limit}: {found}");
     }
+}
+
+/// Returns whether a process has exited by itself. After a forced recovery, the old generation must refuse to run.
+fn has_unexpected_exit(timeline: &[String]) -> bool {
+    let recovery = timeline.iter().position(|entry| entry.contains("forced recovery on"));
+
+    timeline.iter().enumerate().any(|(index, entry)| {
+        let Some((_, exits)) = entry.split_once(twinsite_lab::engine::UNORDERED_EXIT) else { return false };
+        let is_after_recovery = recovery.is_some_and(|recovery| index > recovery);
+        let are_all_refusals = exits.split(", ").all(|exit| exit.contains("(exit status: 78)"));
+        !(is_after_recovery && are_all_refusals)
+    })
 }

@@ -189,7 +189,10 @@ impl Operator {
     fn recover_on_sbg_1(&mut self) {
         let survivor = HOSTS[2];
         self.hosts.run(survivor, "systemctl stop twinsite-node");
-        HOSTS.iter().filter(|host| **host != survivor).for_each(|host| self.hosts.lose(host));
+        for host in HOSTS.into_iter().chain([SPARE]).filter(|host| *host != survivor) {
+            self.hosts.lose(host);
+        }
+
         let recover = self.line("twinsite recover");
         self.hosts.run(survivor, recover);
         self.hosts.run(survivor, &self.start);

@@ -370,37 +370,41 @@ fn ctrl_c_aborts_cleanly_and_a_second_one_exits() {
     });
 }
 
-#[test]
-fn without_root_the_error_gives_the_remedy() {
-    let folder = tempfile::tempdir().unwrap();
-    let own = folder.path().join("twinsite");
-    fs::copy(program(), &own).unwrap();
-    for path in [folder.path(), &own] {
-        fs::set_permissions(path, fs::Permissions::from_mode(0o777)).unwrap();
-    }
-    let without_root = |arguments: &[&str]| {
-        let mut command = Command::new(&own);
-        command
-            .args(["drill", "run"])
-            .args(arguments)
-            .current_dir("/")
-            .env("TWINSITE_REPORTS", folder.path());
-        if rustix::process::geteuid().is_root() {
-            command.uid(65_534).gid(65_534);
-        }
-        run_command(command)
-    };
-    without_root(&["host-cut"]).assert_one_line(&["`host-cut`", "needs root", "sudo", "--no-lab"]);
-    without_root(&["owner-killed", "--lab"]).assert_one_line(&["needs root", "sudo", "--no-lab"]);
-    let output = without_root(&["site-isolated", "--embedded", "--profile", "wan", "--json"]);
-    assert_drill_holds(&output.json());
-    assert_eq!(output.json()["origin"], "loopback", "{output:?}");
-    assert!(output.err.lines().any(|line| line.starts_with("on loopback addresses; as root,")), "{output:?}");
-}
-
 /// Another cluster would remove the leftovers of a killed runner, or delay the requests of a drain.
 mod alone {
     use super::*;
+
+    /// Clusters that run as root have a higher priority. They can stall this drill's owner, which its guardian then kills.
+    #[test]
+    fn without_root_the_error_gives_the_remedy() {
+        let folder = tempfile::tempdir().unwrap();
+        let own = folder.path().join("twinsite");
+        fs::copy(program(), &own).unwrap();
+        for path in [folder.path(), &own] {
+            fs::set_permissions(path, fs::Permissions::from_mode(0o777)).unwrap();
+        }
+        let without_root = |arguments: &[&str]| {
+            let mut command = Command::new(&own);
+            command
+                .args(["drill", "run"])
+                .args(arguments)
+                .current_dir("/")
+                .env("TWINSITE_REPORTS", folder.path());
+            if rustix::process::geteuid().is_root() {
+                command.uid(65_534).gid(65_534);
+            }
+            run_command(command)
+        };
+        without_root(&["host-cut"]).assert_one_line(&["`host-cut`", "needs root", "sudo", "--no-lab"]);
+        without_root(&["owner-killed", "--lab"]).assert_one_line(&["needs root", "sudo", "--no-lab"]);
+        let output = without_root(&["site-isolated", "--embedded", "--profile", "wan", "--json"]);
+        assert_drill_holds(&output.json());
+        assert_eq!(output.json()["origin"], "loopback", "{output:?}");
+        assert!(
+            output.err.lines().any(|line| line.starts_with("on loopback addresses; as root,")),
+            "{output:?}"
+        );
+    }
 
     #[test]
     fn a_lab_is_cleaned_up_after_a_killed_runner() {

@@ -16,11 +16,13 @@ fn reports(lab: &TestCluster, node: &NodeName) -> Vec<(PathBuf, Value)> {
     let folder = lab.cluster.directory().join(node.as_str()).join("data/reports");
     let Ok(entries) = fs::read_dir(folder) else { return Vec::new() };
     let report = |entry: fs::DirEntry| {
-        // A report that is still being written does not have its final name yet.
         let text = fs::read_to_string(entry.path().join("report.json")).ok()?;
         Some((entry.path(), serde_json::from_str(&text).unwrap()))
     };
-    entries.filter_map(|entry| report(entry.unwrap())).collect()
+
+    // A report that is still being written is in a hidden folder, which is then renamed.
+    let is_complete = |entry: &fs::DirEntry| !entry.file_name().to_string_lossy().starts_with('.');
+    entries.map(Result::unwrap).filter(is_complete).filter_map(report).collect()
 }
 
 fn wait_for_failover(lab: &TestCluster, node: &NodeName) -> (PathBuf, Value) {
